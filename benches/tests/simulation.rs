@@ -32,6 +32,17 @@ fn a_seed_has_the_same_history_in_every_process() {
 }
 
 #[test]
+fn the_log_of_a_seed_shows_the_history_that_the_search_has_played() {
+    let ended: serde_json::Value = serde_json::from_slice(&simulation(&["--seed", "7"]).stdout).unwrap();
+    let log = String::from_utf8(simulation(&["--seed", "7", "--log"]).stdout).unwrap();
+    let seconds = ended["simulated"].as_f64().unwrap();
+    let end = format!("{seconds:.3} {} of {} writes were acknowledged", ended["acknowledged"], ended["writes"]);
+    for expected in ["-- 1: ", "c1 writes ", " INFO ", &end] {
+        assert!(log.contains(expected), "{expected:?} is not in {log}");
+    }
+}
+
+#[test]
 fn arguments_that_are_not_allowed_are_named() {
     for (arguments, expected) in [
         (&["--seeds", "many"][..], "\"many\""),

@@ -31,7 +31,7 @@ struct Guard {
 }
 
 /// A replacement in one file.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
     /// Path relative to the workspace.

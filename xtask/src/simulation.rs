@@ -26,14 +26,17 @@ struct Defect {
     file: String,
     find: String,
     replace: String,
+    /// A second change, if another check makes the first one harmless.
+    also: Option<Change>,
 }
 
 impl Defect {
-    /// The change, which takes effect only if the environment names this defect.
-    fn change(&self) -> Change {
+    /// The changes, which take effect only if the environment names this defect.
+    fn changes(&self) -> impl Iterator<Item = Change> {
         let is_chosen = format!("std::env::var_os(\"QUORATE_DEFECT\").is_some_and(|name| name == \"{}\")", self.name);
-        let replace = self.replace.replace("{defect}", &is_chosen);
-        Change { file: self.file.clone(), find: self.find.clone(), replace }
+        let first = Change { file: self.file.clone(), find: self.find.clone(), replace: self.replace.clone() };
+        let changes = [first].into_iter().chain(self.also.clone());
+        changes.map(move |change| Change { replace: change.replace.replace("{defect}", &is_chosen), ..change })
     }
 }
 
@@ -45,8 +48,7 @@ fn read(root: &Path) -> Result<Vec<Defect>, Box<dyn Error>> {
 pub fn run(names: &[&str]) -> Result<bool, Box<dyn Error>> {
     let root = crate::root()?;
     let (copy, defects) = (Copy::of(&root)?, read(&root)?);
-    for defect in &defects {
-        let change = defect.change();
+    for change in defects.iter().flat_map(Defect::changes) {
         fs::write(copy.tree.join(&change.file), change.apply(&copy.tree)?)?;
     }
     let cargo = ["build", "--release", "-p", "quorate-benches", "--bin", "simulation"];
@@ -76,7 +78,8 @@ mod tests {
     fn every_defect_can_be_applied() {
         let root = crate::root().unwrap();
         let defects = read(&root).unwrap();
-        let problems: Vec<_> = defects.iter().filter_map(|defect| defect.change().apply(&root).err()).collect();
+        let problems: Vec<_> =
+            defects.iter().flat_map(Defect::changes).filter_map(|change| change.apply(&root).err()).collect();
         assert!(problems.is_empty() && defects.len() >= 20, "{problems:#?}");
     }
 }

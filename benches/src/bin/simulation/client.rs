@@ -15,6 +15,7 @@ use quorate::{
     rules::{
         cache::{Source, lookup::Freshness},
         election::Target,
+        epoch::Epoch,
         ids::{RepositoryId, Storage},
     },
     store::ElectionStore as _,
@@ -153,10 +154,19 @@ impl Client {
             if applied.len() < copies {
                 return Err("too few nodes applied it".to_owned());
             }
+            let later = self.epochs(repository, 1).await.pop().filter(|latest| Some(*latest) > primary.epoch);
             let mut acknowledged = supervisor.acknowledge(&primary, &applied).await;
             if acknowledged.is_err() || self.random.bool() {
                 // Does no harm.
                 acknowledged = supervisor.acknowledge(&primary, &applied).await.or(acknowledged);
+            }
+            // A standby may have taken over meanwhile that lacks the later epoch.
+            if let Some(later) = later
+                && acknowledged.is_ok()
+                && self.epochs(repository, 100).await.contains(&later)
+            {
+                self.records
+                    .broken(format_args!("write {entry} was acknowledged although epoch {later} had replaced its own"));
             }
             acknowledged.map_err(|error| error.to_string())
         };
@@ -164,6 +174,12 @@ impl Client {
         let ending = if result.is_ok() { Ending::Acknowledged } else { Ending::Unknown };
         self.records.say(format_args!("c{} writes {entry} to {path} itself, with s{number}: {result:?}", self.number));
         self.records.ended(entry, ending, copies);
+    }
+
+    /// The latest epochs of a repository, straight from the database.
+    async fn epochs(&self, repository: RepositoryId, limit: u32) -> Vec<Epoch> {
+        let history = self.supervisors.database.primary_history(repository, limit).await.unwrap_or_default();
+        history.into_iter().map(|change| change.epoch).collect()
     }
 
     async fn read(&mut self) {

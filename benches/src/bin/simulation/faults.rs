@@ -8,14 +8,15 @@ use crate::{
     seeded,
     supervisor::Supervisors,
 };
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::join_all};
 use quorate::{
     rules::{cache::lookup::Freshness, election::Target, ids::RepositoryId},
-    store::{ChangeFeed as _, memory::MemoryStore},
+    store::{ChangeFeed as _, ReplicationStore as _, memory::MemoryStore},
 };
 use std::{
     error::Error,
     fmt::Display,
+    panic::AssertUnwindSafe,
     sync::{
         Arc, Mutex,
         atomic::{AtomicI64, Ordering},
@@ -104,9 +105,10 @@ impl World {
                     self.kill_node(other, phase.away).await;
                 }
             }
-            Loss::PromotedStandby => {
+            Loss::PromotedStandby { outdated } => {
                 let standby = self.database.backup();
                 // What it lacks.
+                self.miss_writes(outdated).await?;
                 for number in 0..self.repositories.len() {
                     self.operate(&Event::Move { repository: number, to: number % self.count.1 + 1 }, Duration::ZERO)
                         .await;
@@ -117,14 +119,16 @@ impl World {
                 self.database.replace_database();
                 sleep(phase.away).await;
                 _ = self.network.start(Machine::Database);
+                self.try_as_primary(outdated).await;
             }
-            Loss::RestoredBackup => {
+            Loss::RestoredBackup { outdated } => {
+                self.miss_writes(outdated).await?;
                 (1..=self.count.0).for_each(|number| self.network.kill(Machine::Supervisor(number)));
                 sleep(Duration::from_millis(100)).await;
                 self.database.restore(&backup);
                 self.records.forget_unused_epochs();
                 self.start_supervisors();
-                self.repair().await;
+                tokio::join!(self.repair(), self.try_as_primary(outdated));
             }
         }
         if !is_last {
@@ -132,6 +136,26 @@ impl World {
                 .await;
         }
         Ok(())
+    }
+
+    /// Kills a node, and lets the clients write without it.
+    async fn miss_writes(&self, node: Option<usize>) -> Result<(), std::io::Error> {
+        let Some(number) = node else { return Ok(()) };
+        lock(&self.nodes)[number - 1].kill(&self.network)?;
+        sleep(Duration::from_millis(300)).await;
+        Ok(())
+    }
+
+    /// Starts a node that has missed writes, and moves all primaries there as soon as that is allowed.
+    async fn try_as_primary(&self, node: Option<usize>) {
+        let Some(to) = node else { return };
+        self.start_node(to);
+        for pause in [10, 50, 250, 500] {
+            sleep(Duration::from_millis(pause)).await;
+            for repository in 0..self.repositories.len() {
+                self.operate(&Event::Move { repository, to }, Duration::ZERO).await;
+            }
+        }
     }
 
     fn say(&self, what: impl Display) {
@@ -237,7 +261,7 @@ impl World {
                 over().await;
                 network.lose_answers(Machine::Supervisor(number), 0);
             }
-            Event::PanicInActor(number) => network.panic(Machine::Supervisor(number)),
+            Event::PanicInActor(number, op) => network.panic(Machine::Supervisor(number), op),
             Event::FillMailbox(number) => self.crowd(number).await,
             Event::StepClock { back } => seeded::step_wall_clock(CLOCK_STEP, back),
             Event::StepDatabaseClock { back } => {
@@ -296,6 +320,11 @@ impl World {
 
     /// An operator does something by the first supervisor that runs.
     async fn operate(&self, what: &Event, lasting: Duration) {
+        // A panic that was meant for an actor may hit the operator's call.
+        _ = AssertUnwindSafe(self.command(what, lasting)).catch_unwind().await;
+    }
+
+    async fn command(&self, what: &Event, lasting: Duration) {
         let running = self.supervisors.all();
         let Some((_, first)) = running.first() else { return };
         let supervisor = &first.supervisor;
@@ -380,7 +409,8 @@ impl World {
                 return Some(format!("of the replicas of {path} only {storages:?} are up to date"));
             }
         }
-        None
+        let queued = self.database.replications_count().await.unwrap_or_default();
+        (!queued.is_empty()).then(|| format!("replicas are queued for copies: {queued:?}"))
     }
 
     pub(crate) async fn until_whole(&self) {

@@ -96,8 +96,8 @@ struct State {
     slow: BTreeMap<(Machine, Machine), Duration>,
     /// Number of answers of the database that will get lost, by supervisor.
     lost_answers: BTreeMap<Machine, u32>,
-    /// Supervisors whose next use of the database panics.
-    panicking: BTreeSet<Machine>,
+    /// Supervisors whose next such call of the database panics.
+    panicking: BTreeMap<Machine, StoreOp>,
     last_event: Instant,
 }
 
@@ -129,7 +129,7 @@ impl Network {
             cut: BTreeSet::new(),
             slow: BTreeMap::new(),
             lost_answers: BTreeMap::new(),
-            panicking: BTreeSet::new(),
+            panicking: BTreeMap::new(),
             last_event: Instant::now(),
         };
         Self { state: Arc::new(Mutex::new(state)), changed: watch::Sender::new(0) }
@@ -203,8 +203,8 @@ impl Network {
         self.state().lost_answers.insert(of, count);
     }
 
-    pub(crate) fn panic(&self, machine: Machine) {
-        self.state().panicking.insert(machine);
+    pub(crate) fn panic(&self, machine: Machine, op: StoreOp) {
+        self.state().panicking.insert(machine, op);
     }
 
     /// Ends all faults except dead processes.
@@ -383,10 +383,10 @@ impl StoreLink for Process {
                 Passing::Call => (self.machine, Machine::Database),
                 Passing::Answer => (Machine::Database, self.machine),
             };
-            let panics = what == Passing::Call
-                && matches!(op, StoreOp::VotesWrite | StoreOp::SupervisorHeartbeat | StoreOp::ChangesListen)
-                && self.network.state().panicking.remove(&self.machine);
-            assert!(!panics, "{SIMULATED}");
+            if self.network.state().panicking.get(&self.machine) == Some(&op) {
+                self.network.state().panicking.remove(&self.machine);
+                panic!("{SIMULATED}");
+            }
             let database = (Machine::Database, self.network.state().processes.get(&Machine::Database).copied());
             let database = database.1.map(|number| (database.0, number));
             if database.is_none() || !self.network.state().accepting.contains_key(&Machine::Database) {

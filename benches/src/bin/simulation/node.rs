@@ -112,6 +112,7 @@ impl Node {
         let service = Arc::new(Service {
             number: self.number,
             logs: Arc::clone(&self.disk.logs),
+            epochs: Mutex::default(),
             process,
             records: records.clone(),
         });
@@ -152,6 +153,8 @@ impl Node {
 struct Service {
     number: usize,
     logs: Arc<Mutex<Logs>>,
+    /// The epoch of the last write to each repository.
+    epochs: Mutex<BTreeMap<i64, Epoch>>,
     process: Process,
     records: Records,
 }
@@ -198,6 +201,14 @@ impl blobs_server::Blobs for Blobs {
             service.process.work().await;
             if !service.process.is_alive() {
                 return Err(Status::unavailable("this process is dead"));
+            }
+            if let Some(later) =
+                lock(&service.epochs).insert(repository.id.0, guard.epoch()).filter(|last| *last > guard.epoch())
+            {
+                service.records.broken(format_args!(
+                    "g{} applies write {entry} after one of the later epoch {later}",
+                    service.number
+                ));
             }
             service.records.copied(service.number, &[entry]);
             let mut logs = lock(&service.logs);

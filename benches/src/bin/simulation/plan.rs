@@ -1,7 +1,21 @@
 //! What goes wrong in a history, and what operators do meanwhile: drawn from the seed before it begins.
 
 use crate::network::Machine;
+use quorate::store::StoreOp;
 use std::time::Duration;
+
+/// Calls of the database in which an actor may panic: the HealthManager, the change feed, the elector, bulk failover, replication, and the
+/// detector of stale databases.
+const PANICS_IN: [StoreOp; 8] = [
+    StoreOp::SupervisorHeartbeat,
+    StoreOp::VotesWrite,
+    StoreOp::ChangesListen,
+    StoreOp::PrimaryCas,
+    StoreOp::SettleFacts,
+    StoreOp::ReplicationsFind,
+    StoreOp::ReplicationsClaim,
+    StoreOp::EpochLogsRecord,
+];
 
 /// The course of a history.
 #[derive(Debug, Clone)]
@@ -59,7 +73,7 @@ pub(crate) enum Event {
     /// The database is down, this node is silent, and the next one dead.
     Storm(usize),
     LoseAnswers(usize),
-    PanicInActor(usize),
+    PanicInActor(usize, StoreOp),
     FillMailbox(usize),
     StepClock {
         back: bool,
@@ -91,10 +105,10 @@ pub(crate) enum Loss {
     EmptyDisk(usize),
     /// A node returns with the disk that it had at the begin of the phase.
     OldDisk(usize),
-    /// A standby that lacks the last moments takes over.
-    PromotedStandby,
-    /// A backup from the begin of the phase is put back.
-    RestoredBackup,
+    /// A standby that lacks the last moments takes over. The node `outdated` missed the writes of those moments.
+    PromotedStandby { outdated: Option<usize> },
+    /// A backup from the begin of the phase is put back. The node `outdated` missed the last writes before.
+    RestoredBackup { outdated: Option<usize> },
 }
 
 impl Plan {
@@ -112,16 +126,17 @@ impl Plan {
             let steps = (0..random.usize(1..=5)).map(|_| Step {
                 number: next(),
                 at: Duration::from_millis(random.u64(0..2_000)),
-                lasting: Duration::from_millis(if random.bool() { random.u64(1..500) } else { random.u64(500..3_000) }),
+                lasting: lasting(&mut random),
                 what: event(&mut random, supervisors, nodes, repositories),
             });
             let steps = steps.collect();
             let loss = random.u8(..).lt(&110).then(|| {
+                let outdated = random.bool().then(|| random.usize(1..=nodes));
                 let loss = match random.u8(..4) {
                     0 => Loss::EmptyDisk(random.usize(1..=nodes)),
                     1 => Loss::OldDisk(random.usize(1..=nodes)),
-                    2 => Loss::PromotedStandby,
-                    _ => Loss::RestoredBackup,
+                    2 => Loss::PromotedStandby { outdated },
+                    _ => Loss::RestoredBackup { outdated },
                 };
                 (next(), loss)
             });
@@ -153,6 +168,19 @@ impl Plan {
     }
 }
 
+/// Long faults are rare, because they take long to play.
+fn lasting(random: &mut fastrand::Rng) -> Duration {
+    let milliseconds = match random.u16(..1_000) {
+        // Longer than supervisors answer from memory without a database.
+        0 => 60_000..70_000,
+        // Longer than registrations and claims last.
+        1..20 => 5_000..12_000,
+        20..500 => 500..3_000,
+        _ => 1..500,
+    };
+    Duration::from_millis(random.u64(milliseconds))
+}
+
 fn event(random: &mut fastrand::Rng, supervisors: usize, nodes: usize, repositories: usize) -> Event {
     let (supervisor, node) = (random.usize(1..=supervisors), random.usize(1..=nodes));
     let back = random.bool();
@@ -176,7 +204,7 @@ fn event(random: &mut fastrand::Rng, supervisors: usize, nodes: usize, repositor
         24..26 => Event::DatabaseDown,
         26 => Event::Storm(node),
         27 => Event::LoseAnswers(supervisor),
-        28 => Event::PanicInActor(supervisor),
+        28 => Event::PanicInActor(supervisor, PANICS_IN[random.usize(..PANICS_IN.len())]),
         29 => Event::FillMailbox(supervisor),
         30 => Event::StepClock { back },
         31 => Event::StepDatabaseClock { back },

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
     sync::{
         Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     thread::{available_parallelism, scope, sleep},
     time::{Duration, Instant},
@@ -18,6 +18,8 @@ use std::{
 const TIME_MAX: Duration = Duration::from_secs(300);
 /// Number of broken histories after which the search ends.
 const BROKEN_MAX: usize = 10;
+/// Number of histories between two lines that tell the progress.
+const PROGRESS: usize = 1_000;
 
 /// How a history ended. Its process prints it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -79,21 +81,27 @@ fn listed(numbers: &[usize]) -> String {
     numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Leaves steps out as long as a promise is still broken. Returns the rest, and what they break.
-fn shortened(seed: u64, broken: String) -> (Vec<usize>, String) {
-    let (mut steps, mut broken) = (Plan::of(seed).numbers(), broken);
+/// Leaves steps out as long as a promise is still broken. Returns the rest, and what they break. No single one of the rest can
+/// be left out.
+fn shortened(
+    mut steps: Vec<usize>,
+    mut broken: String,
+    breaks: impl Fn(&[usize]) -> Option<String>,
+) -> (Vec<usize>, String) {
     let mut part = steps.len().div_ceil(2);
     while part > 0 {
-        let mut at = 0;
+        let (mut at, before) = (0, steps.len());
         while at < steps.len() {
             let mut fewer = steps.clone();
             fewer.drain(at..(at + part).min(steps.len()));
-            match play(seed, Some(&fewer)).broken {
+            match breaks(&fewer) {
                 Some(still) => (steps, broken) = (fewer, still),
                 None => at += part,
             }
         }
-        part /= 2;
+        if steps.len() == before {
+            part /= 2;
+        }
     }
     (steps, broken)
 }
@@ -103,11 +111,11 @@ impl Search {
     fn histories(&self, broken_max: usize, is_printed: bool) -> Vec<(u64, Ended)> {
         let (began, next, ended) = (Instant::now(), AtomicU64::new(self.first), Mutex::new(Vec::new()));
         let lock = || ended.lock().unwrap_or_else(PoisonError::into_inner);
-        let broken = || lock().iter().filter(|(_, ended): &&(u64, Ended)| ended.broken.is_some()).count();
+        let broken = AtomicUsize::new(0);
         let is_over = |seed: u64| {
-            self.seeds.is_some_and(|seeds| seed >= self.first + seeds)
+            self.seeds.is_some_and(|seeds| seed.wrapping_sub(self.first) >= seeds)
                 || self.time.is_some_and(|time| began.elapsed() >= time)
-                || broken() >= broken_max
+                || broken.load(Ordering::Relaxed) >= broken_max
         };
         let work = || {
             loop {
@@ -119,7 +127,12 @@ impl Search {
                 if let Some(broken) = ended.broken.as_ref().filter(|_| is_printed) {
                     println!("seed {seed}: {broken}");
                 }
-                lock().push((seed, ended));
+                broken.fetch_add(usize::from(ended.broken.is_some()), Ordering::Relaxed);
+                let mut all = lock();
+                all.push((seed, ended));
+                if is_printed && all.len() % PROGRESS == 0 {
+                    eprintln!("{} histories after {:.0?}", all.len(), began.elapsed());
+                }
             }
         };
         scope(|threads| (0..available_parallelism().map_or(1, usize::from)).for_each(|_| _ = threads.spawn(work)));
@@ -135,10 +148,10 @@ impl Search {
         let took = began.elapsed();
         let simulated: f64 = ended.iter().map(|(_, ended)| ended.simulated).sum();
         println!(
-            "{} histories, {:.1} simulated hours in {took:.0?}, {:.0} times as fast as the clock; {} of {} writes were acknowledged",
+            "{} histories, {:.1} simulated hours in {took:.0?}, {:.3} in a second; {} of {} writes were acknowledged",
             ended.len(),
             simulated / 3_600.0,
-            simulated / took.as_secs_f64(),
+            simulated / 3_600.0 / took.as_secs_f64(),
             ended.iter().map(|(_, ended)| ended.acknowledged).sum::<usize>(),
             ended.iter().map(|(_, ended)| ended.writes).sum::<usize>(),
         );
@@ -155,8 +168,8 @@ impl Search {
             return true;
         };
         println!("\nshortening seed {seed}");
-        let (steps, broken) = shortened(seed, broken);
-        println!("{broken}\n\nRead it with: simulation --seed {seed} --keep {} --log", listed(&steps));
+        let (steps, broken) = shortened(Plan::of(seed).numbers(), broken, |steps| play(seed, Some(steps)).broken);
+        println!("{broken}\n\nRead it with: simulation --seed {seed} --keep '{}' --log", listed(&steps));
         false
     }
 
@@ -169,5 +182,21 @@ impl Search {
             None => println!("not in {seeds} | "),
         }
         found.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shortened;
+
+    #[test]
+    fn a_shortened_history_has_only_steps_that_are_needed() {
+        // Step 1 is needed only as long as step 7 is there.
+        let breaks = |steps: &[usize]| {
+            let has = |step| steps.contains(&step);
+            (has(2) && has(8) && (has(1) || !has(7))).then(|| format!("{} steps", steps.len()))
+        };
+        assert_eq!(shortened((1..=8).collect(), String::new(), breaks), (vec![2, 8], "2 steps".to_owned()));
+        assert!(shortened(vec![1, 2, 3], String::new(), |_| Some(String::new())).0.is_empty());
     }
 }
