@@ -138,6 +138,7 @@ impl Wakeups {
 
 impl BulkFailoverConfig {
     async fn run(&self) {
+        let _ = self.cells.is_starting.subscribe().wait_for(|is_starting| !is_starting).await;
         let mut walks = FailoverSchedule::new(Pace { head_start: HEAD_START, pause: self.pause, retry: RETRY });
         let clock = MonotonicClock::default();
         let mut state = WalkState { clock, ahead: Prefetches::new(self.pause), unreadable: BTreeSet::new() };

@@ -128,6 +128,10 @@ pub struct SharedState {
     pub(crate) writes: watch::Sender<BTreeMap<NodeId, WriteRecords>>,
     /// The comparison of the database with its nodes' records.
     pub(crate) comparison: watch::Sender<DatabaseComparison>,
+    /// The nodes for whose first probes the start waits.
+    pub(crate) unprobed: watch::Sender<BTreeSet<NodeId>>,
+    /// Whether the start still waits, at last for the comparison. Nothing may be elected before: the database may be a backup.
+    pub(crate) is_starting: watch::Sender<bool>,
     /// The names of the cluster and its zones, as last read.
     pub labels: watch::Sender<ClusterLabels>,
     /// Notified when this process starts a new era.
@@ -161,6 +165,8 @@ impl SharedState {
             epoch_logs: EpochLogs::default(),
             writes: watch::Sender::default(),
             comparison: watch::Sender::default(),
+            unprobed: watch::Sender::default(),
+            is_starting: watch::Sender::new(false),
             labels: watch::Sender::default(),
             repaired: Notify::new(),
             health: watch::Sender::new(None),

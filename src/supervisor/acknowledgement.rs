@@ -8,7 +8,7 @@ use super::Supervisor;
 use crate::{
     error::Error,
     rules::{
-        election::{Fence, Primary, Target},
+        election::{ElectionFacts, Fence, Primary, Target},
         epoch::Generation,
         ids::{NodeId, RepositoryId, Storage},
     },
@@ -16,7 +16,7 @@ use crate::{
         Acknowledged, AppliedWrite, Copies, Outcome, Refused, Scope, StoreError, StoreErrorKind, StoreOp, WriteResult,
     },
 };
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -25,6 +25,8 @@ use tokio::time::timeout;
 
 /// Maximum time for a node to record a generation. A node that does not answer is asked again with the next write.
 const RECORDING: Duration = Duration::from_millis(200);
+/// Maximum number of epochs under which that is tried while the primary keeps changing.
+const RECORDING_EPOCHS: usize = 3;
 /// Number of records that a supervisor itself keeps for each node, about 10 MB, and how many it drops at once.
 const RECORDS_MAX: (usize, usize) = (100_000, 10_000);
 
@@ -65,12 +67,12 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let (mut results, mut missed) = (Vec::with_capacity(writes.len()), Vec::new());
         for ((write, applied), outcome) in writes.iter().zip(&applied).zip(outcomes) {
             results.push(match outcome {
-                Outcome::Done(WriteResult::Acknowledged(Acknowledged { generation, outdated })) => {
-                    if let Some(outdated) = outdated {
-                        missed.push((applied, outdated));
+                Outcome::Done(WriteResult::Acknowledged(done)) => {
+                    if done.outdated.is_some() {
+                        missed.push(self.record_missed_write(applied.repository, &applied.fence, done));
                         self.read_elsewhere(write);
                     }
-                    Ok(generation)
+                    Ok(done.generation)
                 }
                 Outcome::Done(WriteResult::TooFewCopies { copies, needed }) => {
                     Err(Error::TooFewCopies { copies, needed })
@@ -84,9 +86,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 Outcome::Refused(why) => Err(Error::Refused(why)),
             });
         }
-        let recorded =
-            missed.into_iter().map(|(of, outdated)| self.record_missed_write(of.repository, &of.fence, outdated));
-        join_all(recorded).await;
+        try_join_all(missed).await?;
         Ok(results)
     }
 
@@ -163,8 +163,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// `acknowledged` are the storages that applied it, including the primary.
     ///
     /// Errors: [`Error::StaleEpoch`] if another primary was elected meanwhile: the write does not count.
-    /// [`Error::Refused`] with `OutdatedNodes` or `PrimaryNotAcknowledged`. After a timeout or a lost connection the
-    /// write may count: read the generation.
+    /// [`Error::Refused`] with `OutdatedNodes` or `PrimaryNotAcknowledged`. After a timeout, a failure of the database or
+    /// [`Error::Contended`] the write may count: read the generation.
     pub async fn generation_increment(
         &self,
         repository: RepositoryId,
@@ -180,24 +180,48 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             // The caller looks the primary up again, possibly before the change was reported.
             self.inner.primaries.forget_repository(repository);
         }
-        let Acknowledged { generation, outdated } = done?;
-        if let Some((fence, outdated)) = fence.zip(outdated) {
-            self.record_missed_write(repository, fence, outdated).await;
+        let done = done?;
+        if let Some(fence) = fence {
+            self.record_missed_write(repository, fence, done).await?;
         }
-        Ok(generation)
+        Ok(done.generation)
     }
 
-    /// Records on the nodes that have the latest write that another replica is outdated since `outdated`. A failure is no
-    /// error: the write was acknowledged.
-    pub(super) async fn record_missed_write(&self, repository: RepositoryId, fence: &Fence, outdated: Generation) {
-        let shared = &self.inner.shared;
-        let is_recorded = shared.writes.borrow().values().any(|all| all.knows_after(repository, outdated, fence.epoch));
+    /// Records on the nodes that have the latest write that another replica is outdated. Fails if the database does: a standby without
+    /// the write may take over, so the caller must not report success. A node's failure is no error.
+    pub(super) async fn record_missed_write(
+        &self,
+        repository: RepositoryId,
+        fence: &Fence,
+        write: Acknowledged,
+    ) -> Result<(), Error> {
+        let Some(outdated) = write.outdated else { return Ok(()) };
+        let writes = &self.inner.shared.writes;
+        let is_recorded = writes.borrow().values().any(|all| all.knows_after(repository, outdated, fence.epoch));
         if is_recorded {
-            return;
+            return Ok(());
         }
-        let Ok(facts) = self.repository(&Target::Id(repository)).await.map(|read| read.facts) else { return };
-        let Some(generation) = facts.generation.filter(|_| facts.epoch == Some(fence.epoch)) else { return };
-        let primary = facts.led_by(fence.primary.clone(), facts.epoch);
+        let (target, mut tried) = (Target::Id(repository), None);
+        for _ in 0..RECORDING_EPOCHS {
+            let Some(read) = self.within(self.inner.store.election_facts(&target)).await? else { return Ok(()) };
+            let facts = read.facts;
+            // A lower generation: the standby has taken over already.
+            let generation = facts.generation.filter(|latest| *latest >= write.generation).ok_or(Error::Contended)?;
+            // The primary may have changed since the write, and nodes refuse its epoch then.
+            let latest = facts.epoch.zip(facts.primary.clone()).map(|(epoch, primary)| Fence { epoch, primary });
+            let fence = latest.as_ref().unwrap_or(fence);
+            if tried.replace(fence.epoch) == Some(fence.epoch) || self.record_on_nodes(&facts, fence, generation).await
+            {
+                return Ok(());
+            }
+        }
+        Err(Error::Contended)
+    }
+
+    /// Tells the up-to-date nodes their generation. Returns `false` if they have fences and none has recorded it.
+    async fn record_on_nodes(&self, facts: &ElectionFacts, fence: &Fence, generation: Generation) -> bool {
+        let shared = &self.inner.shared;
+        let primary = facts.led_by(fence.primary.clone(), Some(fence.epoch));
         let current = facts.replicas.iter().filter(|replica| replica.generation == generation);
         let nodes: Vec<NodeId> =
             current.map(|replica| NodeId::new(facts.virtual_storage.clone(), replica.storage.clone())).collect();
@@ -206,17 +230,19 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let recording = connections
             .iter()
             .map(|connection| timeout(RECORDING, self.inner.transport.record_write(connection, &primary, generation)));
-        let recorded = join_all(recording).await.into_iter().any(|recorded| recorded.unwrap_or(false));
-        if recorded || connections.is_empty() {
+        let recorded =
+            connections.is_empty() || join_all(recording).await.into_iter().any(|recorded| recorded.unwrap_or(false));
+        if recorded {
             shared.writes.send_modify(|all| {
                 for node in nodes {
                     let writes = all.entry(node).or_default();
-                    writes.record(repository, generation, fence.epoch);
+                    writes.record(facts.repository, generation, fence.epoch);
                     if writes.len() > RECORDS_MAX.0 {
                         writes.keep_latest(RECORDS_MAX.0.saturating_sub(RECORDS_MAX.1));
                     }
                 }
             });
         }
+        recorded
     }
 }

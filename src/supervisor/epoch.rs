@@ -79,12 +79,15 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// up.
     pub(super) async fn epochs_compared(&self) {
         let shared = Arc::clone(&self.inner.shared);
-        let mut reached = shared.reached.subscribe();
+        let (mut reached, mut stale_database) = (shared.reached.subscribe(), shared.behind.subscribe());
         let done = |reached: &Option<crate::rules::epoch::Epoch>| {
             let reported = shared.reported.borrow().as_ref().map(|reported| reported.epoch);
-            *reached >= reported || shared.behind.borrow().is_some()
+            *reached >= reported
         };
-        let _ = reached.wait_for(done).await;
+        tokio::select! {
+            _ = reached.wait_for(done) => {}
+            _ = stale_database.wait_for(Option::is_some) => {}
+        }
         let is_complete = |compared: &DatabaseComparison| {
             let is_done = |node| shared.epoch_logs.of(node).is_none() || compared.nodes.contains_key(node);
             shared.local.borrow().iter().all(is_done)

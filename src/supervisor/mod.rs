@@ -138,8 +138,8 @@ impl<C> Drop for Inner<C> {
 impl Supervisor {
     /// Starts a supervisor with gRPC on the configured database. Returns when every node was probed.
     ///
-    /// Must be called inside an actix system, otherwise [`Error::NoActixSystem`]. An unreachable node does not delay
-    /// the start. An unreachable database is retried for `start_timeout`. Errors: [`Error::Config`] (all problems at
+    /// Must be called inside an actix system, otherwise [`Error::NoActixSystem`]. A silent node delays the start only
+    /// until it counts as down. An unreachable database is retried for `start_timeout`. Errors: [`Error::Config`] (all problems at
     /// once, including malformed addresses), [`Error::StoreUnavailable`] with the database's last error,
     /// [`Error::NameInUse`], [`Error::NotReady`] after `start_timeout`. After an error nothing keeps running.
     pub async fn start(config: Config) -> Result<Supervisor, Error> {
@@ -228,8 +228,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Ok(supervisor)
     }
 
-    /// Waits for the first consensus. Then waits for a verdict on every node and for the comparison of the database
-    /// with the reported epochs, but not longer than it takes to detect a node that does not answer.
+    /// Waits for the first consensus. Then waits for a verdict and an own opinion on every node, and for the comparison of the
+    /// database with the reported epochs, but not longer than it takes to detect a node that does not answer.
     async fn ready(&self, deadline: Instant, config: &Config) -> Result<(), Error> {
         let shared = &self.inner.shared;
         let (mut consensus, mut ended) = (shared.consensus.subscribe(), shared.ended.subscribe());
@@ -254,9 +254,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let decided = |known: &Option<Arc<Consensus>>| {
             known.as_ref().is_some_and(|known| nodes.iter().all(|node| known.verdict(node) != Verdict::Undecided))
         };
-        let _ = timeout_at(deadline.min(Instant::now() + silence), consensus.wait_for(decided)).await;
-        // The nodes with a verdict have reported their epochs.
+        let probed_by = deadline.min(Instant::now() + silence);
+        let _ = timeout_at(probed_by, consensus.wait_for(decided)).await;
+        // A verdict may rest on the votes of others, but only this supervisor's own probes bring the nodes' epochs.
+        let _ = timeout_at(probed_by, shared.unprobed.subscribe().wait_for(|nodes| nodes.is_empty())).await;
+        shared.unprobed.send_modify(|nodes| nodes.clear());
         let _ = timeout_at(deadline.min(Instant::now() + silence), self.epochs_compared()).await;
+        shared.is_starting.send_replace(false);
         Ok(())
     }
 

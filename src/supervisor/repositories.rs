@@ -15,7 +15,7 @@ use crate::{
         ids::{RelativePath, RepositoryId, Storage, VirtualStorage, Voter},
     },
     store::{
-        COUNT_LIMIT, Created, Deleted, ElectionSnapshot, NewRepository, Outcome, PrimaryChange, Refused,
+        Acknowledged, COUNT_LIMIT, Created, Deleted, ElectionSnapshot, NewRepository, Outcome, PrimaryChange, Refused,
         RepositoriesCount, StoreError,
     },
     telemetry,
@@ -123,8 +123,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let operator: Voter = self.voter().ok_or(Error::Stopped)?;
         let set = || self.inner.store.authoritative_set(repository, storage, expected, &operator);
         let epoch = self.invalidating(repository, set).await?;
-        // All other replicas are outdated, whatever a restored database says later.
-        self.record_missed_write(repository, &Fence { epoch, primary: storage.clone() }, Generation(-1)).await;
+        // All other replicas are outdated, whatever a restored database says later. The operator's decision holds without that record, too.
+        let any_write = Acknowledged::new(Generation(0), Some(Generation(-1)));
+        _ = self.record_missed_write(repository, &Fence { epoch, primary: storage.clone() }, any_write).await;
         Ok(epoch)
     }
 

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     actors::{
         CacheConditions, ChangeFeedListener, ChangeFeedListenerConfig, ChildSpec, ConfiguredNodes, Guardian, Journal,
-        Notifier, PrimaryCache, Relay, ReplicaCache, SharedState, Subscribers,
+        Notifier, PrimaryCache, Relay, ReplicaCache, SharedState, Subscribers, works_in_rounds,
     },
     config::{Config, ConfigError, Problem},
     error::Error,
@@ -72,6 +72,11 @@ pub(super) fn start_actors<T: Transport>(
     let meter = ports.meter;
     let name = supervisor_name(&config)?;
     let shared = SharedState::new(SettingsInForce { revision: stored.revision, settings: stored.settings.clone() });
+    // Fences are not asked in rounds, so there is nothing to compare.
+    if !works_in_rounds(stored.settings.profile) {
+        shared.unprobed.send_replace(config.nodes().map(|(node, _)| node).collect());
+        shared.is_starting.send_replace(true);
+    }
     let (subscribe, elector, shards) = (Relay::vacant(), Relay::vacant(), Relay::vacant());
     let feed = &config.feed;
     let trust = CacheTtls { ttl: feed.ttl, failsafe_ttl: feed.failsafe_ttl };

@@ -13,7 +13,7 @@ use quorate::{
         health::{
             Verdict,
             consensus::Opinion,
-            evidence::{Evidence, Hard, Misconfigured},
+            evidence::{Evidence, Hard, LocalFault, Misconfigured},
         },
         ids::{ClusterId, RepositoryId},
         settings::Profile,
@@ -329,4 +329,34 @@ async fn praefects_rounds_do_not_query_fences() {
     let one = world.supervisor("s1").await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!((one.reported(), one.stale_database(), reads(&world.store)), (None, None, 0));
+}
+
+#[actix::test]
+async fn a_start_asks_all_nodes_itself_although_other_supervisors_have_voted() {
+    let world = World::new(Profile::Default);
+    restored(&world).await;
+    let _others = (world.supervisor("s1").await, world.supervisor("s2").await);
+    world.node("g2").takes(ms(100));
+    let began = tokio::time::Instant::now();
+    let three = world.supervisor("s3").await;
+    assert!(matches!(three.primary(&path("due")).await, Err(Error::DatabaseBehind(_))));
+    assert!(began.elapsed() < ms(1_000), "the start ends with the comparison");
+}
+
+#[actix::test]
+async fn a_start_neither_compares_nor_fails_over_before_its_slowest_node_has_answered() {
+    let world = World::new(Profile::Default);
+    restored(&world).await;
+    accepted(&world, "g3", epoch(1, 1)).await;
+    world.node("g1").answers(DEAD);
+    world.node("g2").answers(Evidence::Ours(LocalFault::Stalled));
+    let mut config = world.config("s0");
+    config.failover.settle_batch = 10;
+    let (before, mut start) = (reads(&world.store), std::pin::pin!(world.assemble(config)));
+    assert!(tokio::time::timeout(ms(300), &mut start).await.is_err());
+    assert_eq!(reads(&world.store), before);
+    world.node("g2").answers(Evidence::Serving);
+    let one = start.await.unwrap();
+    assert!(one.stale_database().is_some());
+    assert_eq!(one.repository(&path("r")).await.unwrap().facts.primary, Some(storage("g1")));
 }

@@ -11,12 +11,16 @@ mod fence;
 mod graceful_shutdown;
 mod health_streams;
 mod hooks;
+mod missed_writes;
 mod node_protocol;
 mod nodes;
 mod packets;
 mod ping;
 mod reconnecting;
 mod relay;
+#[allow(dead_code, reason = "its drills are for SQL stores")]
+#[path = "../support/restored.rs"]
+mod restored;
 mod round_robin;
 mod storage_node;
 mod tls;

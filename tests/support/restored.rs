@@ -22,7 +22,7 @@ use quorate::{
 use std::{sync::Arc, time::Duration};
 
 /// For a busy machine.
-const LIMIT: Duration = Duration::from_secs(30);
+pub const LIMIT: Duration = Duration::from_secs(30);
 
 /// Selects the database or its backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Node {
         Node { storage, fence, server }
     }
     /// Sends the node a claim of this primary, like the first write.
-    async fn hears(&self, primary: &Primary) {
+    pub async fn hears(&self, primary: &Primary) {
         let observed = self.fence.observe(&Claim::of(primary).unwrap()).await.unwrap();
         assert!(matches!(observed, Observed::Accepted(_)), "{observed:?}");
     }

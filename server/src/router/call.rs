@@ -380,13 +380,17 @@ impl Calls {
             }
         };
         loop {
-            let primary = if wants_primary || later_than.is_some() {
+            let mut primary = if wants_primary || later_than.is_some() {
                 self.primary(call, later_than, &mut pause, false).await?
             } else {
                 self.last_primary(call, &mut pause).await?
             };
             let mut nodes = if wants_primary { Vec::new() } else { self.replicas(call).await };
             if nodes.is_empty() {
+                if !wants_primary {
+                    // The recorded primary may lack writes. A lookup names none that does.
+                    primary = self.primary(call, None, &mut pause, false).await?;
+                }
                 nodes.extend(
                     self.supervisor.node(&NodeId::new(primary.virtual_storage.clone(), primary.storage.clone())),
                 );

@@ -3,7 +3,7 @@
 use super::{Client, LIMIT, Next, World, reason, refusal};
 use futures_util::future::join_all;
 use quorate::{
-    rules::{election::Target, epoch::Generation},
+    rules::{election::Target, epoch::Generation, health::Verdict, ids::NodeId},
     store::StoreOp,
     testing::wait,
 };
@@ -95,6 +95,28 @@ async fn reads_see_earlier_writes_whatever_a_replica_missed() {
             assert_eq!(world.client.get("a").await.unwrap().len(), number);
         }
     }
+    world.end().await;
+}
+
+#[actix::test]
+async fn a_recorded_primary_that_lacks_writes_answers_no_read_while_the_other_nodes_are_down() {
+    let world = World::new(|options| options.hold = Duration::from_millis(300)).await;
+    world.nodes[1..].iter().for_each(|node| node.node.kill());
+    let healthy = || {
+        world.supervisor.health_consensus().unwrap().nodes.values().filter(|of| of.verdict == Verdict::Healthy).count()
+    };
+    wait::until("only g1 is healthy", LIMIT, || healthy() == 1).await;
+    world.supervisor.storage_lost(&NodeId::new("v".parse().unwrap(), "g1".parse().unwrap())).await.unwrap();
+    let target = Target::Path("v".parse().unwrap(), "a".parse().unwrap());
+    let is_known = async {
+        while world.supervisor.primary(&target).await.is_ok()
+            || !world.supervisor.synced_nodes(&target).await.unwrap().is_empty()
+        {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(LIMIT, is_known).await.unwrap();
+    assert_eq!(refusal(world.client.get("a").await), reason(Code::Unavailable, "NO_NODE"));
     world.end().await;
 }
 

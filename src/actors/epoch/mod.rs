@@ -102,6 +102,8 @@ impl Actor for StaleDatabaseDetector {
 impl StaleDatabaseDetectorConfig {
     async fn keep(&self, mut comparison: Comparison, mut connection: Connection) {
         let shared = &self.cells;
+        // The first node to answer may be an outdated one, and its records alone would make it the only up-to-date one.
+        let _ = shared.unprobed.subscribe().wait_for(|nodes| nodes.is_empty()).await;
         let mut reports = EpochReports::resume(shared.behind.borrow().clone());
         self.meter.stale_database(reports.stale_database().is_some());
         let (mut reported, mut voter) = (shared.reported.subscribe(), shared.voter.subscribe());

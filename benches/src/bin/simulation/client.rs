@@ -188,9 +188,14 @@ impl Client {
         let (number, router) =
             self.last.filter(|_| self.random.bool()).map_or(any, |(number, router, _)| (number, router));
         let (path, repository) = self.repositories[number].clone();
-        let before = Instant::now().checked_sub(READ_AGE_MAX);
+        let sent = Instant::now();
         let Ok(log) = list(self.channels[router].clone(), &path, self.random.bool()).await else { return };
-        if let Some(entry) = before.and_then(|before| self.records.missing(repository.0, &log, before)) {
+        if self.records.allows_old_read(sent) {
+            return;
+        }
+        if let Some(entry) =
+            sent.checked_sub(READ_AGE_MAX).and_then(|before| self.records.missing(repository.0, &log, before))
+        {
             self.records.broken(format_args!("a read by s{} lacks the old write {entry} to {path}", router + 1));
         }
         let own =

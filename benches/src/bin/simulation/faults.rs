@@ -31,6 +31,8 @@ const WHOLE_WITHIN: Duration = Duration::from_secs(30);
 const AFTER_DISK: Duration = Duration::from_secs(2);
 /// The same for the database: nodes are asked what it has forgotten.
 const AFTER_DATABASE: Duration = Duration::from_secs(12);
+/// Time in which supervisors notice a promoted standby, and restore what it lacks.
+const COMPARED_WITHIN: Duration = Duration::from_secs(2);
 /// How often an operator looks, twice a second, whether a database must be repaired whose backup was put back.
 const REPAIR_TRIES: usize = 10;
 /// How far a clock is set forward or back.
@@ -119,6 +121,9 @@ impl World {
                 self.database.replace_database();
                 sleep(phase.away).await;
                 _ = self.network.start(Machine::Database);
+                if outdated.is_some() {
+                    self.records.allow_old_reads(COMPARED_WITHIN);
+                }
                 self.try_as_primary(outdated).await;
             }
             Loss::RestoredBackup { outdated } => {

@@ -71,6 +71,7 @@ struct State {
     primaries: BTreeMap<(i64, Epoch), (String, bool)>,
     digest: std::hash::DefaultHasher,
     single_copies: bool,
+    old_reads_until: Option<Instant>,
 }
 
 impl Records {
@@ -152,6 +153,15 @@ impl Records {
 
     pub(crate) fn allows_single_copies(&self) -> bool {
         self.state().single_copies
+    }
+
+    /// A standby that lacks writes has taken over. Reads may lack them, too, until supervisors have asked the nodes.
+    pub(crate) fn allow_old_reads(&self, lasting: Duration) {
+        self.state().old_reads_until = Some(Instant::now() + lasting);
+    }
+
+    pub(crate) fn allows_old_read(&self, sent: Instant) -> bool {
+        self.state().old_reads_until.is_some_and(|until| sent < until)
     }
 
     /// A primary is about to apply a write to this log.

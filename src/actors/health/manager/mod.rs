@@ -422,7 +422,10 @@ impl Handler<NodeReport> for HealthManager {
     fn handle(&mut self, report: NodeReport, ctx: &mut Context<Self>) {
         let NodeReport { node, opinion, evidence, host } = report;
         self.reasons.report(&node, opinion, self.shared.reasons.of(&node, evidence));
-        self.feed(Input::Reported { node, opinion, evidence, host }, ctx);
+        self.feed(Input::Reported { node: node.clone(), opinion, evidence, host }, ctx);
+        if opinion != Opinion::None {
+            self.shared.unprobed.send_if_modified(|nodes| nodes.remove(&node));
+        }
     }
 }
 

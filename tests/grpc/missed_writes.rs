@@ -1,0 +1,74 @@
+//! A replica misses a write, and something happens before the other nodes have recorded that. Then a backup is put back.
+
+use crate::restored::{LIMIT, Node, create, g3_is_outdated, path, start, write};
+use quorate::{
+    Error, Supervisor,
+    rules::epoch::Generation,
+    store::{
+        StoreErrorKind, StoreOp,
+        memory::{Backup, MemoryStore},
+    },
+    testing::wait,
+};
+use std::sync::Arc;
+use tokio::task::JoinHandle;
+
+struct Cluster {
+    nodes: [Node; 3],
+    store: Arc<MemoryStore>,
+    backup: Backup,
+    one: Supervisor,
+}
+
+/// Acknowledges a write that `g3` missed, up to the database's answer to `held`.
+async fn acknowledged_until(held: StoreOp) -> (Cluster, JoinHandle<Result<Generation, Error>>) {
+    let (nodes, store) = (["g1", "g2", "g3"].map(Node::start), Arc::new(MemoryStore::default()));
+    let one = start("s1", &nodes, store.clone()).await;
+    create(&one, "r", Some("g1")).await;
+    write(&one, &nodes, &["g1", "g2", "g3"]).await;
+    let (backup, primary, on) = (store.backup(), one.primary(&path("r")).await.unwrap(), one.clone());
+    store.hold_answer(held);
+    let applied = ["g1", "g2"].map(|name| name.parse().unwrap()).into();
+    let written = actix_rt::spawn(async move { on.acknowledge(&primary, &applied).await });
+    wait::until("the answer is held", LIMIT, || store.held(held) == 1).await;
+    (Cluster { nodes, store, backup, one }, written)
+}
+
+#[actix::test]
+async fn a_missed_write_is_recorded_although_the_primary_has_changed_since() {
+    for held in [StoreOp::GenerationIncrement, StoreOp::ElectionFacts] {
+        let (Cluster { nodes, store, backup, one }, written) = acknowledged_until(held).await;
+        let two = start("s2", &nodes, Arc::new(store.beside())).await;
+        let moved = two.switchover(&path("r"), &"g2".parse().unwrap(), None).await.unwrap();
+        for node in &nodes {
+            node.hears(&moved).await;
+        }
+        store.release(held);
+        written.await.unwrap().unwrap();
+        tokio::join!(one.stop(), two.stop());
+
+        store.restore(&backup);
+        store.replace_database();
+        let three = start("s1", &nodes, store).await;
+        g3_is_outdated(&three).await;
+        three.stop().await;
+    }
+}
+
+#[actix::test]
+async fn a_missed_write_is_no_success_if_the_database_fails_before_nodes_have_recorded_it() {
+    let (cluster, written) = acknowledged_until(StoreOp::GenerationIncrement).await;
+    cluster.store.fail(Some(StoreOp::ElectionFacts), StoreErrorKind::ConnectionLost);
+    cluster.store.release(StoreOp::GenerationIncrement);
+    assert!(written.await.unwrap().unwrap_err().is_retryable());
+    cluster.one.stop().await;
+}
+
+#[actix::test]
+async fn a_missed_write_is_no_success_if_a_standby_without_it_answers_already() {
+    let (cluster, written) = acknowledged_until(StoreOp::GenerationIncrement).await;
+    cluster.store.restore(&cluster.backup);
+    cluster.store.release(StoreOp::GenerationIncrement);
+    assert!(written.await.unwrap().unwrap_err().is_retryable());
+    cluster.one.stop().await;
+}
