@@ -116,7 +116,7 @@ async fn a_recorded_primary_that_lacks_writes_answers_no_read_while_the_other_no
         }
     };
     tokio::time::timeout(LIMIT, is_known).await.unwrap();
-    assert_eq!(refusal(world.client.get("a").await), reason(Code::Unavailable, "NO_NODE"));
+    assert_eq!(refusal(world.client.get("a").await), reason(Code::FailedPrecondition, "PRIMARY_OUTDATED"));
     world.end().await;
 }
 
