@@ -256,3 +256,24 @@ async fn calls_to_a_primary_that_was_elected_after_its_loss_name_its_new_log() {
     wait::until_async("the primary is g1 with its new log", LIMIT, is_named).await;
     assert!(lost.elapsed() < Duration::from_secs(9), "{:?}", lost.elapsed());
 }
+
+#[actix::test]
+async fn a_supervisor_that_cannot_ask_a_healthy_node_does_not_end_the_comparison_for_all() {
+    let mut world = World::new(Profile::Default);
+    for name in ["g1", "g2", "g3"] {
+        has(&world, name, log(name, None)).await;
+    }
+    let (_others, g2) = ((world.supervisor("s1").await, world.supervisor("s2").await), world.node("g2"));
+    world.store.fail(Some(StoreOp::EraCompared), StoreErrorKind::ConnectionLost);
+    // The third supervisor has connections of its own.
+    (world.store, world.transport) = (world.store.beside().into(), Default::default());
+    for name in ["g1", "g3"] {
+        has(&world, name, log(name, None)).await;
+    }
+    world.node("g2").answers(DEAD);
+    let ends = || crate::bulk_failover::calls(&world.store, StoreOp::EraCompared);
+    let (before, three) = (ends(), world.supervisor("s3").await);
+    assert_eq!((three.database_comparison().nodes.len(), ends()), (2, before));
+    g2.answers(DEAD);
+    wait::until("the comparison ends without a node that is down for all", LIMIT, || ends() > before).await;
+}

@@ -14,6 +14,7 @@ use crate::{
             forgotten::{Forgotten, NodeRecords, RecordedRepository, RecordsQuery, forgotten},
             reports::Reported,
         },
+        health::Verdict,
         ids::{NodeId, RepositoryId},
     },
     store::{EpochLogStore, HealthStore, StoreError, StoreOp},
@@ -50,6 +51,8 @@ pub(super) struct Comparison {
     compared: BTreeSet<NodeId>,
     /// The generations that were restored since.
     restored: BTreeMap<RepositoryId, Generation>,
+    /// Whether the end of the comparison is still to be recorded. Elections of a new era wait for that.
+    is_partial: bool,
     retry: Backoff,
 }
 
@@ -61,7 +64,17 @@ impl Comparison {
         has_common_primaries: bool,
     ) -> Self {
         let (compared, restored) = (BTreeSet::new(), BTreeMap::new());
-        Self { store, shared, limit, has_common_primaries, era: None, compared, restored, retry: RETRY }
+        Self {
+            store,
+            shared,
+            limit,
+            has_common_primaries,
+            era: None,
+            compared,
+            restored,
+            is_partial: false,
+            retry: RETRY,
+        }
     }
 
     /// Makes all nodes due again, because the database may have been replaced.
@@ -74,7 +87,16 @@ impl Comparison {
     pub(super) fn due(&self) -> Option<Duration> {
         let local = self.shared.local.borrow();
         let mut new = local.iter().filter(|node| self.era.is_none() || !self.compared.contains(*node));
-        new.any(|node| self.may_have_records(node)).then_some(self.retry.next())
+        let can_end = self.is_partial && !self.misses_node(&BTreeMap::new());
+        (can_end || new.any(|node| self.may_have_records(node))).then_some(self.retry.next())
+    }
+
+    /// Whether a node with records was not asked, although the quorum does not consider it down.
+    fn misses_node(&self, answers: &BTreeMap<NodeId, bool>) -> bool {
+        let Some(consensus) = self.shared.consensus.borrow().clone() else { return true };
+        let is_asked = |node| self.compared.contains(node) || answers.contains_key(node);
+        let mut unasked = consensus.nodes.iter().filter(|(node, _)| !is_asked(*node));
+        unasked.any(|(node, known)| known.verdict != Verdict::Unhealthy && self.may_have_records(node))
     }
 
     /// Makes the next pause longer, because the database did not answer.
@@ -113,8 +135,10 @@ impl Comparison {
             is_complete &= self.restore(store, &found).await;
             let writes = found.iter().filter_map(|(id, one)| Some((*id, one.latest_write()?.0)));
             self.restored.extend(writes);
-            if is_complete {
+            self.is_partial = true;
+            if is_complete && !self.misses_node(&answers) {
                 is_complete = self.within(StoreOp::EraCompared, store.era_compared(given.era)).await.is_some();
+                self.is_partial = !is_complete;
             }
         }
         if is_complete {

@@ -108,6 +108,7 @@ impl StaleDatabaseDetectorConfig {
         self.meter.stale_database(reports.stale_database().is_some());
         let (mut reported, mut voter) = (shared.reported.subscribe(), shared.voter.subscribe());
         let (mut complaint, mut local) = (shared.complaint.subscribe(), shared.local.subscribe());
+        let mut consensus = shared.consensus.subscribe();
         // A new era raises the revision of the settings.
         let mut settings = shared.settings.subscribe();
         let (mut registered, mut away) = (None, false);
@@ -137,6 +138,7 @@ impl StaleDatabaseDetectorConfig {
                     _ = voter.changed() => {}
                     _ = complaint.changed() => {}
                     _ = local.changed() => {}
+                    _ = consensus.changed() => {}
                     _ = settings.changed() => settings.mark_changed(),
                     () = connection.changed() => {}
                 },
