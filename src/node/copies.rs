@@ -93,6 +93,8 @@ impl Inner {
         let mut wanted = version(&channel).await?;
         let replica = self.replica(repository.id);
         let mut data = replica.data.lock().await;
+        // The source may have been frozen, and a later primary may have written here meanwhile.
+        guard.check()?;
         // Two replicas can share a write that the new primary lacks, so only the primary's version proves that nothing is missing.
         if data.version.as_ref() != Some(&wanted) || *source.storage != *guard.primary().as_str() {
             self.forget_version(repository.id, &mut data).await?;

@@ -124,6 +124,24 @@ def a_copy_under_an_outdated_epoch_does_not_succeed(cluster: Cluster) -> None:
     check(answer.reason == "STALE_EPOCH", f"expected STALE_EPOCH: {answer}")
 
 
+def a_copy_that_waited_for_a_former_primary_removes_no_later_write(cluster: Cluster) -> None:
+    source, released = cluster.peer("source"), threading.Event()
+    repository = cluster.repository(source)
+    source.blobs = {"a": b"1"}
+    repository.catch_up(cluster.g2).ok()
+    seen = len(source.received("Version"))
+    source.version, source.before["Version"] = lambda: "version-2", until(released)
+    copy = cluster.run(lambda: repository.catch_up(cluster.g2))
+    try:
+        eventually(lambda: len(source.received("Version")) > seen, "the copy has begun")
+        repository.elect(cluster.g1)
+        repository.forward("b", b"2", at=cluster.g2, after="version-1", version="later").ok()
+    finally:
+        released.set()
+    check(not copy.result().is_ok, "a copy succeeded under an outdated epoch")
+    check_equal("g2", repository.contents(cluster.g2), {"a": b"1", "b": b"2"})
+
+
 def a_copy_can_be_interrupted_at_any_time(cluster: Cluster) -> None:
     source, released = cluster.peer("source"), threading.Event()
     repository = cluster.repository(source)
