@@ -112,8 +112,11 @@ pub struct Replication<C> {
     /// The epoch and primary under which the transfer counts. If another primary is elected meanwhile, the generation
     /// is not recorded. `None`: the repository has no primary.
     pub fence: Option<Fence>,
-    /// An up-to-date node: the primary if it is one.
+    /// An up-to-date node: the primary, unless that is outdated, sends enough already, or is not reached by this supervisor.
     pub source: NodeHandle<C>,
+    /// The primary, if it is not `source` but may be applying writes. Copy from it instead if outdated replicas get writes, too:
+    /// `source` may lack one that the target has applied and that is acknowledged later.
+    pub active_primary: Option<NodeHandle<C>>,
     /// The node whose replica is outdated or missing.
     pub target: NodeHandle<C>,
     /// Number of this attempt, from 1.

@@ -18,8 +18,8 @@ impl ReplicaTransfer<NodeChannel> for NodeTransfer {
         Box::pin(async move {
             let primary = replication.primary().ok_or("the repository has no primary yet")?;
             let log = replication.primary_log.as_ref().map(|log| peers::encoded(log.as_str()));
-            let Replication { virtual_storage, relative_path, replica_path, generation, source, target, .. } =
-                replication;
+            let source = replication.active_primary.unwrap_or(replication.source);
+            let Replication { virtual_storage, relative_path, replica_path, generation, target, .. } = replication;
             let mut request = Request::new(CatchUpRequest {
                 repository: Some(Repository {
                     virtual_storage: virtual_storage.into(),

@@ -13,9 +13,9 @@ use crate::{
         election::{Fence, Primary, Target},
         epoch::{Epoch, Generation},
         ids::{ClusterId, NodeId, Storage},
-        replication::{ReplicationOptions, check_copy},
+        replication::{ReplicationOptions, check_copy, may_be_ahead},
     },
-    store::{ClaimedReplication, Current, StoreError, StoreErrorKind, StoreOp},
+    store::{ClaimedReplication, Current, Store, StoreError, StoreErrorKind, StoreOp},
     transport::{EpochLogs, Transport},
 };
 use futures_util::future::{BoxFuture, join_all, ready};
@@ -100,6 +100,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             cluster: inner.cluster.clone(),
             transport: Arc::clone(&inner.transport),
             logs: inner.shared.epoch_logs.clone(),
+            store: inner.store.clone(),
+            timeout: inner.request_timeout,
         };
         let config = ReplicatorConfig {
             store: inner.store.clone(),
@@ -168,6 +170,9 @@ struct Transfers<C> {
     cluster: ClusterId,
     transport: Arc<dyn Transport<Connection = C>>,
     logs: EpochLogs,
+    store: Arc<dyn Store>,
+    /// Maximum time for one database call.
+    timeout: Duration,
 }
 
 impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
@@ -176,7 +181,9 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
         let id = |storage| NodeId::new(replica.virtual_storage.clone(), storage);
         let node = |storage| nodes.node(&id(storage)).cloned();
         let primary = replica.fence.as_ref().map(|fence| (id(fence.primary.clone()), fence.epoch));
-        let replication = Replication {
+        let other = replica.fence.as_ref().filter(|fence| fence.primary != replica.source);
+        let other = other.and_then(|fence| node(fence.primary.clone()));
+        let mut replication = Replication {
             cluster: self.cluster.clone(),
             repository: replica.repository,
             virtual_storage: replica.virtual_storage.clone(),
@@ -186,12 +193,22 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
             primary_log: primary.and_then(|(primary, epoch)| self.logs.for_calls(&primary, epoch)),
             fence: replica.fence.clone(),
             source: node(replica.source.clone())?,
+            active_primary: None,
             target: node(replica.target.clone())?,
             attempt: replica.attempt,
         };
-        let transfer = Arc::clone(&self.transfer);
+        let (transfer, store, limit) = (Arc::clone(&self.transfer), Arc::clone(&self.store), self.timeout);
         // Also calls the method inside the future, so that its panic is caught.
-        Some(Box::pin(async move { transfer.transfer(replication).await }))
+        Some(Box::pin(async move {
+            if let Some(primary) = other {
+                let read = timeout(limit, store.election_facts(&Target::Id(replication.repository))).await;
+                let read = read.map_err(|_| Error::Timeout(limit))??.ok_or(Error::RepositoryNotFound)?;
+                let is_active =
+                    may_be_ahead(&read.facts, &read.settings.settings, primary.storage(), replication.generation);
+                replication.active_primary = is_active.then_some(primary);
+            }
+            transfer.transfer(replication).await
+        }))
     }
 
     fn hold_writes(&self, replica: &ClaimedReplication, lasting: Duration) -> BoxFuture<'static, bool> {

@@ -150,6 +150,40 @@ async fn a_replica_that_missed_a_write_is_brought_up_to_date_from_the_primary() 
     assert!(seen.lock().unwrap().is_empty(), "copied once");
 }
 
+/// The source of the first copy to `g3`, and the primary if that must be used instead.
+async fn sources_for_g3(on: &Supervisor<u64>) -> (Storage, Option<Storage>) {
+    let (sender, mut asked) = broadcast::channel(16);
+    let transfer = move |Replication { source, active_primary, target, .. }| {
+        if *target.storage() == storage("g3") {
+            _ = sender.send((source.storage().clone(), active_primary.map(|node| node.storage().clone())));
+        }
+        std::future::pending()
+    };
+    replicate(on, transfer).await;
+    wait::within("a copy to g3", LIMIT, asked.recv()).await.unwrap()
+}
+
+#[actix::test]
+async fn nothing_is_copied_from_a_primary_that_was_voted_down() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    outdated_on_g3(&world, &one, "r").await;
+    one.pause_failover(LIMIT, "operator", "g1 shall stay primary").await.unwrap();
+    world.node("g1").answers(DEAD);
+    verdict(&one, "g1", Verdict::Unhealthy).await;
+    assert_eq!(sources_for_g3(&one).await, (storage("g2"), None));
+}
+
+#[actix::test]
+async fn nothing_is_copied_from_a_primary_that_has_lost_its_data() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    outdated_on_g3(&world, &one, "r").await;
+    one.pause_failover(LIMIT, "operator", "g1 shall stay primary").await.unwrap();
+    one.storage_lost(&node("g1")).await.unwrap();
+    assert_eq!(sources_for_g3(&one).await, (storage("g2"), None));
+}
+
 #[actix::test]
 async fn a_node_that_returns_gets_what_it_missed() {
     let world = World::new(Profile::Default);

@@ -77,6 +77,11 @@ struct World {
 
 impl World {
     async fn new(nodes: &[(&str, String)]) -> World {
+        World::with(nodes, &["g1"], ReplicationOptions::default()).await
+    }
+
+    /// `applied`: the storages that have the write.
+    async fn with(nodes: &[(&str, String)], applied: &[&str], options: ReplicationOptions) -> World {
         let store = Arc::new(MemoryStore::default());
         let mut config = Config::new(Profile::Lan, "sqlite:unused");
         config.name = Some("s1".parse().unwrap());
@@ -91,8 +96,8 @@ impl World {
         new.primary = Some("g1".parse().unwrap());
         supervisor.repository_create(&new).await.unwrap();
         let primary = supervisor.primary(&target()).await.unwrap();
-        supervisor.acknowledge(&primary, &[primary.storage.clone()].into()).await.unwrap();
-        let replication = supervisor.start_replication(Arc::new(NodeTransfer), ReplicationOptions::default()).await;
+        supervisor.acknowledge(&primary, &applied.iter().map(|name| name.parse().unwrap()).collect()).await.unwrap();
+        let replication = supervisor.start_replication(Arc::new(NodeTransfer), options).await;
         World { store, supervisor, primary, replication: replication.unwrap() }
     }
 
@@ -133,6 +138,22 @@ async fn a_node_is_asked_to_catch_up_under_the_current_epoch_and_one_without_the
     });
     let error = failed.await.error;
     assert_eq!(error.downcast_ref::<NoNodeProtocol>().unwrap().node.storage.as_str(), "g3");
+    world.supervisor.stop().await;
+}
+
+#[actix::test]
+async fn nodes_copy_from_a_busy_primary_because_another_replica_may_lack_its_last_write() {
+    let (copies, mut nodes) = (Copies::default(), Vec::new());
+    for name in ["g1", "g2", "g3", "g4"] {
+        nodes.push((name, serve(name, &copies).await));
+    }
+    let mut options = ReplicationOptions::default();
+    options.per_node = 1;
+    let world = World::with(&nodes, &["g1", "g2"], options).await;
+    world.until_up_to_date("g3").await;
+    world.until_up_to_date("g4").await;
+    let sources = copies.asked.borrow().clone().into_iter().map(|(_, asked)| asked.source.unwrap().storage);
+    assert_eq!(sources.collect::<Vec<_>>(), ["g1", "g1"]);
     world.supervisor.stop().await;
 }
 

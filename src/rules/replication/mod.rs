@@ -10,6 +10,7 @@ mod nodes;
 mod removed;
 mod repeats;
 mod schedule;
+mod source;
 
 pub use copied::{CopyRefusal, check_copy};
 pub use leases::Leases;
@@ -17,6 +18,7 @@ pub use nodes::{BulkFailovers, CancelReason, UnableNodes, usable_nodes};
 pub use removed::{RemovalRefusal, RemovalScope, check_removal};
 pub use repeats::{Repeats, WRITES_HELD};
 pub use schedule::{Next, ReplicationSchedule, Scan};
+pub use source::may_be_ahead;
 
 use std::time::Duration;
 
@@ -27,7 +29,7 @@ pub struct ReplicationOptions {
     /// Maximum number of transfers that this supervisor runs at the same time, 1 to 1,000. Default: 8.
     pub transfers: u32,
     /// Maximum number of transfers to one node, and from one node, in the whole cluster, 1 to 1,000. Lower it if
-    /// transfers slow down the nodes' other work. Default: 4.
+    /// transfers slow down the nodes' other work. A primary sends more if transfers use `Replication::active_primary`. Default: 4.
     pub per_node: u32,
     /// How long one transfer may take, at least 1 ms. Must exceed the time to copy the largest repository. Default: 1 h.
     pub deadline: Duration,
