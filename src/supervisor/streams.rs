@@ -35,6 +35,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// are kept in the database. While that is down the stream waits. It ends with the supervisor, and after an error
     /// that waiting does not resolve.
     ///
+    /// After a backup was put back, call [`Supervisor::repair`]. Without that the restore may go unnoticed, and changes be missed.
+    ///
     /// A deleted repository has neither `current` nor `path`. So keep primaries by the repository's id: a rename changes
     /// none, and the next change has the new path. With strategy `sql` a repository changes at its first
     /// lookup after an election; strategy `local` records no primaries. Each stream reads the database, so share one.

@@ -63,9 +63,8 @@ pub(super) fn repair<C: Clone + Send + Sync + 'static>(context: Context<C>) -> P
         Some(why) => format!(
             "The database is an older backup: {why}. It is used from now on, and what only newer backups have is given up."
         ),
-        None => {
-            "The database is not known to be stale. A new era does no harm, and is needed only for that.".to_owned()
-        }
+        None => "The database is not known to be stale. A new era does no harm, and is needed only after a restore."
+            .to_owned(),
     };
     Prepared::new(text, stale, async move {
         let why = format!("{}: {}", context.actor, context.reason);
