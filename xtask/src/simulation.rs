@@ -9,7 +9,7 @@ use std::{error::Error, fs, path::Path, process::Command};
 
 const DEFECTS: &str = "benches/src/bin/simulation/defects.toml";
 /// Maximum number of histories for one defect.
-const SEEDS: &str = "2000";
+const SEEDS: &str = "10000";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -209,40 +209,45 @@ impl Client {
         }
     }
 
-    /// Asks a supervisor in its own process.
     async fn look_up(&mut self) {
         let (_, repository) = self.repositories[self.random.usize(..self.repositories.len())].clone();
         let number = self.random.usize(..self.channels.len()) + 1;
-        let Some(running) = self.supervisors.get(number) else { return };
-        let Ok(answer) = running.supervisor.lookup(&Target::Id(repository), Freshness::Cached).await else { return };
-        let Some(epoch) = answer.primary.epoch else { return };
-        if answer.source == Source::Behind {
-            return;
-        }
-        self.records.primary(repository.0, epoch, answer.primary.storage.as_str(), false);
-        let feed = &running.supervisor.config().feed;
-        let oldest = match answer.source {
-            Source::Fresh | Source::Behind => Duration::ZERO,
-            Source::Memory => feed.ttl,
-            Source::Failsafe => feed.failsafe_ttl,
-        };
-        if answer.age > oldest {
-            self.records.broken(format_args!("s{number} gives an answer of {:?} ago from memory", answer.age));
-        }
-        let Ok(history) = self.supervisors.database.primary_history(repository, 100).await else { return };
-        // Latest first.
-        let known = history.iter().position(|change| change.epoch == epoch);
-        let replaced = known.and_then(|known| history.get(known.checked_sub(1)?));
-        if let Some(replaced) = replaced
-            && answer.source != Source::Fresh
-            && replaced.age.0 > i64::try_from(answer.age.as_micros()).unwrap_or(i64::MAX) + 5_000
-        {
-            self.records.broken(format_args!(
+        look_up(&self.supervisors, number, repository).await;
+    }
+}
+
+/// Asks a supervisor in its own process, and checks the age of the answer.
+pub(crate) async fn look_up(supervisors: &Supervisors, number: usize, repository: RepositoryId) {
+    let Some(running) = supervisors.get(number) else { return };
+    let Ok(answer) = running.supervisor.lookup(&Target::Id(repository), Freshness::Cached).await else { return };
+    let Some(epoch) = answer.primary.epoch else { return };
+    if answer.source == Source::Behind {
+        return;
+    }
+    supervisors.records.primary(repository.0, epoch, answer.primary.storage.as_str(), false);
+    let feed = &running.supervisor.config().feed;
+    let oldest = match answer.source {
+        Source::Fresh | Source::Behind => Duration::ZERO,
+        Source::Memory => feed.ttl,
+        Source::Failsafe => feed.failsafe_ttl,
+    };
+    if answer.age > oldest {
+        supervisors.records.broken(format_args!("s{number} gives an answer of {:?} ago from memory", answer.age));
+    }
+    let Ok(history) = supervisors.database.primary_history(repository, 100).await else { return };
+    // Latest first.
+    let known = history.iter().position(|change| change.epoch == epoch);
+    let replaced = known.and_then(|known| history.get(known.checked_sub(1)?));
+    if let Some(replaced) = replaced
+        && answer.source != Source::Fresh
+        && replaced.age.0
+            > i64::try_from((answer.age + supervisors.records.clock_steps()).as_micros()).unwrap_or(i64::MAX) + 5_000
+    {
+        supervisors.records.broken(format_args!(
                 "s{number} says that it checked {:?} ago, and gives the primary of epoch {epoch} for repository {repository}; that of \
                  {} was elected {} µs ago",
                 answer.age, replaced.epoch, replaced.age.0
             ));
-        }
     }
 }
 

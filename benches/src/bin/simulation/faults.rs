@@ -175,12 +175,12 @@ impl World {
         }
     }
 
-    /// Begins a new era if a supervisor finds that the database is behind its nodes.
+    /// Begins a new era when a supervisor finds that the database is behind its nodes. At last does so anyway, for the follower.
     async fn repair(&self) {
-        for _ in 0..REPAIR_TRIES {
+        for attempt in 1..=REPAIR_TRIES {
             sleep(Duration::from_millis(500)).await;
             for (number, running) in self.supervisors.all() {
-                if running.supervisor.stale_database().is_some() {
+                if running.supervisor.stale_database().is_some() || attempt == REPAIR_TRIES {
                     let repaired = running.supervisor.repair("a backup was put back").await;
                     self.say(format!("s{number} repairs the database: {repaired:?}"));
                     if repaired.is_ok() {
@@ -255,6 +255,8 @@ impl World {
                 over().await;
                 network.slow(from, to, Duration::ZERO);
             }
+            Event::ElectionRace { repository, node } => self.race_elections(repository, node, step.lasting).await,
+            Event::CopyRace { repository, supervisor } => self.race_copies(repository, supervisor).await,
             Event::DatabaseDown => self.stop_database(step.lasting).await,
             Event::Storm(number) => {
                 let silent = self.freeze(Machine::Node(number), step.lasting);
@@ -272,6 +274,9 @@ impl World {
             Event::StepDatabaseClock { back } => {
                 let by = i64::try_from(CLOCK_STEP.as_millis()).unwrap_or(i64::MAX);
                 self.stepped.fetch_add(if back { -by } else { by }, Ordering::Relaxed);
+                if !back {
+                    self.records.add_clock_step(CLOCK_STEP);
+                }
             }
             Event::Drain(_) | Event::PauseFailover | Event::Move { .. } | Event::Balance | Event::Reload(_) => {
                 self.operate(&step.what, step.lasting).await;
@@ -281,7 +286,7 @@ impl World {
         self.say(format!("{} is over", step.number));
     }
 
-    async fn kill_node(&self, number: usize, lasting: Duration) {
+    pub(crate) async fn kill_node(&self, number: usize, lasting: Duration) {
         if let Err(error) = lock(&self.nodes)[number - 1].kill(&self.network) {
             self.records.broken(format_args!("the disk of g{number} cannot be copied: {error}"));
         }
@@ -324,7 +329,7 @@ impl World {
     }
 
     /// An operator does something by the first supervisor that runs.
-    async fn operate(&self, what: &Event, lasting: Duration) {
+    pub(crate) async fn operate(&self, what: &Event, lasting: Duration) {
         // A panic that was meant for an actor may hit the operator's call.
         _ = AssertUnwindSafe(self.command(what, lasting)).catch_unwind().await;
     }

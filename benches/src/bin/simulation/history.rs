@@ -3,6 +3,7 @@
 use crate::{
     client::{Client, connect, put},
     faults::World,
+    follower::Follower,
     memory,
     network::{Machine, Network, SIMULATED},
     node::{Node, lock, node_id, virtual_storage},
@@ -15,6 +16,7 @@ use crate::{
 use quorate::{
     Config,
     config::{NodeConfig, VirtualStorageConfig},
+    replication::ReplicationOptions,
     rules::{ids::RelativePath, settings::Profile},
     store::{NewRepository, Outcome, RepositoryStore as _, memory::MemoryStore},
 };
@@ -142,7 +144,10 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         router.repeatable.extend(plan.repeats.then(|| "/quorate.blobs.v1.Blobs/Put".to_owned()));
         router
     };
-    let supervisors = Supervisors::new(network.clone(), records.clone(), database.clone(), config(plan), router);
+    let mut replication = ReplicationOptions::default();
+    // As in the program.
+    replication.first_pause = Duration::from_secs(1);
+    replication.per_node = plan.copies_per_node;
     let mut repositories = Vec::new();
     for number in 0..plan.repositories {
         let path = format!("r{number}");
@@ -153,11 +158,21 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         };
         repositories.push((path, created.repository));
     }
+    let repositories: Arc<[_]> = repositories.into();
+    let supervisors = Supervisors {
+        network: network.clone(),
+        records: records.clone(),
+        database: database.clone(),
+        repositories: repositories.clone(),
+        config: config(plan),
+        router,
+        replication,
+        running: Arc::default(),
+    };
     for number in 1..=plan.supervisors {
         actix_rt::spawn(supervisors.clone().run(number));
     }
     let channels: Arc<[_]> = (1..=plan.supervisors).map(|number| connect(&clients.0, number)).collect();
-    let repositories: Arc<[_]> = repositories.into();
     let world = World {
         network,
         records: records.clone(),
@@ -169,6 +184,8 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         count: (plan.supervisors, plan.nodes),
     };
     serve(&channels, &repositories, records, "the start").await;
+    let follower = Follower::new(supervisors.clone());
+    tokio::spawn(follower.clone().run());
     let (stop, stops) = watch::channel(false);
     let working = (1..=plan.clients).map(|number| {
         let client = Client {
@@ -202,6 +219,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
             .broken(format_args!("{} {COPIED_WITHIN:?} after all faults", world.not_whole().await.unwrap_or_default()));
     }
     world.check().await;
+    until_all_work(&supervisors, &follower, records).await;
     // Each router opens connections to each node when it needs them.
     let allowed = MEMORY_MAX + plan.supervisors * plan.nodes * CONNECTIONS;
     let grown = || memory::in_use().saturating_sub(memory);
@@ -214,6 +232,21 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         records.broken(format_args!("{} kB are still in use that were not before the faults", grown() / 1_024));
     }
     Ok((served_after, grown()))
+}
+
+/// Waits until each supervisor works, and the follower knows each change.
+async fn until_all_work(supervisors: &Supervisors, follower: &Follower, records: &Records) {
+    let began = Instant::now();
+    loop {
+        let missed = follower.missed().await;
+        let missed =
+            missed.map(|(repository, epoch)| format!("a follower misses epoch {epoch} of repository {repository}"));
+        let Some(problem) = supervisors.not_working().await.or(missed) else { return };
+        if began.elapsed() > SERVES_WITHIN {
+            return records.broken(format_args!("{problem} {SERVES_WITHIN:?} after all faults"));
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Writes to each repository, and by each router, until all accept it. Returns how long that took.

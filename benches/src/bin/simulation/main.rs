@@ -1,4 +1,4 @@
-//! Searches for faults that nobody thought of: plays whole clusters in simulated time, with everything that can go wrong.
+//! Searches for faults that no other test plays: plays whole clusters in simulated time, with everything that can go wrong.
 //!
 //! `cargo run --release -p quorate-benches --bin simulation -- --seeds 1000` plays a thousand histories. Each seed has one history, the
 //! same in every process. Supervisors, routers and storage nodes are the real ones; simulated are the network between them, the
@@ -8,19 +8,23 @@
 //! |---|---|
 //! | `plan` | what goes wrong and when, drawn from the seed |
 //! | `history` | the course of one history |
-//! | `faults` | carries the plan out |
+//! | `faults`, `races` | carry the plan out |
 //! | `records` | what clients were told, and the promises that must hold |
+//! | `database_calls` | checks each election when it is committed, and finds loops without a pause |
 //! | `network`, `seeded`, `memory` | delays, partitions and dead machines; clocks and random numbers; memory in use |
-//! | `node`, `supervisor`, `client` | the machines |
+//! | `node`, `supervisor`, `client`, `follower` | the machines |
 //! | `search` | many seeds, and the shortest history that still breaks a promise |
 
 mod client;
+mod database_calls;
 mod faults;
+mod follower;
 mod history;
 mod memory;
 mod network;
 mod node;
 mod plan;
+mod races;
 mod records;
 mod search;
 mod seeded;

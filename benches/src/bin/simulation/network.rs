@@ -105,7 +105,7 @@ struct State {
 #[derive(Clone)]
 pub(crate) struct Process {
     network: Network,
-    machine: Machine,
+    pub(crate) machine: Machine,
     number: u64,
 }
 

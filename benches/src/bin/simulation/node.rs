@@ -166,7 +166,13 @@ impl ReplicaData for Service {
         self.process.work().await;
         self.records.say(format_args!("g{} copies {} entries of repository {}", self.number, log.len(), repository.id));
         self.records.copied(self.number, &log);
-        lock(&self.logs).insert(repository.id.0, log);
+        let before = lock(&self.logs).insert(repository.id.0, log.clone()).unwrap_or_default();
+        if self.process.is_alive() && !log.starts_with(&before) {
+            before
+                .iter()
+                .filter(|entry| !log.contains(entry))
+                .for_each(|entry| self.records.removed(self.number, *entry));
+        }
         Ok(())
     }
     async fn remove(&self, repository: &StoredRepository) -> Result<(), Status> {

@@ -28,6 +28,8 @@ pub(crate) struct Plan {
     pub(crate) pause: u64,
     /// Whether writes may be repeated when their outcome is unknown.
     pub(crate) repeats: bool,
+    /// Maximum number of copies to and from one node. With one, the primary is often busy.
+    pub(crate) copies_per_node: u32,
     /// Each phase begins when all before is over.
     pub(crate) phases: Vec<Phase>,
 }
@@ -86,6 +88,16 @@ pub(crate) enum Event {
     Move {
         repository: usize,
         to: usize,
+    },
+    /// The primary is moved again and again, while the database is slow for all, and this node dies a few times.
+    ElectionRace {
+        repository: usize,
+        node: usize,
+    },
+    /// A replica is copied again and again, while writes reach the others late, and this supervisor does not reach the primary.
+    CopyRace {
+        repository: usize,
+        supervisor: usize,
     },
     Balance,
     Reload(usize),
@@ -146,7 +158,8 @@ impl Plan {
         let phases = phases.collect();
         let (clients, repeats) = ([1, 1, 2, 3][random.usize(..4)], random.bool());
         let pause = [20, 50, 200, 1_000][random.usize(..4)];
-        Plan { supervisors, nodes, repositories, clients, pause, repeats, phases }
+        let copies_per_node = [1, 4][random.usize(..2)];
+        Plan { supervisors, nodes, repositories, clients, pause, repeats, copies_per_node, phases }
     }
 
     /// The numbers of all steps and losses.
@@ -190,7 +203,7 @@ fn event(random: &mut fastrand::Rng, supervisors: usize, nodes: usize, repositor
         _ => Machine::Database,
     };
     let (one, other) = (machine(), machine());
-    match random.u8(..50) {
+    match random.u8(..54) {
         0..5 => Event::KillNode(node),
         5..9 => Event::FreezeNode(node),
         9..12 => Event::KillSupervisor(supervisor),
@@ -213,6 +226,8 @@ fn event(random: &mut fastrand::Rng, supervisors: usize, nodes: usize, repositor
         35 => Event::Balance,
         36 => Event::Reload(supervisor),
         37..43 => Event::Move { repository: random.usize(..repositories), to: node },
+        43..46 => Event::ElectionRace { repository: random.usize(..repositories), node },
+        46 => Event::CopyRace { repository: random.usize(..repositories), supervisor },
         _ => Event::Roll { first: node, outage: [Outage::Kill, Outage::Freeze, Outage::Isolate][random.usize(..3)] },
     }
 }

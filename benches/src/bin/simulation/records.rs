@@ -37,6 +37,10 @@ struct Write {
     nodes: u32,
     /// An acknowledged write that this primary did not have then.
     lacking: Option<Entry>,
+    /// Whether primaries have applied it more than once.
+    is_repeated: bool,
+    /// A node from which a copy has removed it.
+    removed_from: Option<usize>,
 }
 
 /// Gives the log of supervisors and nodes the time of the history.
@@ -72,6 +76,7 @@ struct State {
     digest: std::hash::DefaultHasher,
     single_copies: bool,
     old_reads_until: Option<Instant>,
+    clock_steps: Duration,
 }
 
 impl Records {
@@ -136,6 +141,8 @@ impl Records {
             applied: None,
             nodes: 0,
             lacking: None,
+            is_repeated: false,
+            removed_from: None,
         });
         Entry::try_from(state.writes.len() - 1).unwrap_or(Entry::MAX)
     }
@@ -144,6 +151,20 @@ impl Records {
     pub(crate) fn copied(&self, node: usize, entries: &[Entry]) {
         let mut state = self.state();
         entries.iter().for_each(|entry| state.writes[*entry as usize].nodes |= 1 << node);
+    }
+
+    /// A copy has removed a write from a node.
+    pub(crate) fn removed(&self, node: usize, entry: Entry) {
+        self.state().writes[entry as usize].removed_from = Some(node);
+        self.check_kept(entry);
+    }
+
+    /// No copy may remove a write that counts, before or after its acknowledgement. Of a repeated write only the last attempt counts.
+    fn check_kept(&self, entry: Entry) {
+        let Write { ended, is_repeated, removed_from, .. } = self.state().writes[entry as usize];
+        if let (Some((_, Ending::Acknowledged)), false, Some(node)) = (ended, is_repeated, removed_from) {
+            self.broken(format_args!("a copy has removed the acknowledged write {entry} from g{node}"));
+        }
     }
 
     /// Whether applications may write to one node only. Then the data is lost with the disk of that node.
@@ -164,6 +185,16 @@ impl Records {
         self.state().old_reads_until.is_some_and(|until| sent < until)
     }
 
+    /// The database's clock was set forward.
+    pub(crate) fn add_clock_step(&self, by: Duration) {
+        self.state().clock_steps += by;
+    }
+
+    /// By how much the ages that the database names can be too high.
+    pub(crate) fn clock_steps(&self) -> Duration {
+        self.state().clock_steps
+    }
+
     /// A primary is about to apply a write to this log.
     pub(crate) fn applied(&self, entry: Entry, node: usize, epoch: Epoch, log: &[Entry]) {
         let repository = self.state().writes[entry as usize].repository;
@@ -174,6 +205,7 @@ impl Records {
         let acknowledged = state.acknowledged.get(&repository).map_or(&[][..], Vec::as_slice);
         let lacking = acknowledged.iter().rev().take(COMPARED).find(|entry| !known.contains(entry)).copied();
         let write = &mut state.writes[entry as usize];
+        write.is_repeated = write.applied.is_some();
         // A write that was repeated counts by its later primary, although it may reach the earlier one after that.
         if write.applied.is_none_or(|(_, known)| known <= epoch) {
             write.applied = Some((node, epoch));
@@ -216,6 +248,7 @@ impl Records {
         let Some((node, epoch)) = applied else {
             return self.broken(format_args!("write {entry} was acknowledged, and no primary has applied it"));
         };
+        self.check_kept(entry);
         if nodes < copies {
             self.broken(format_args!("write {entry} was acknowledged with {nodes} copies instead of {copies}"));
         }

@@ -1,14 +1,17 @@
 //! A supervisor with its router, as one process of a history.
 
 use crate::{
+    database_calls::CheckedLink,
     network::{Machine, Network, Process},
     node::lock,
     records::Records,
 };
 use quorate::{
-    Config, Ports, Supervisor,
+    ClusterStatus, Config, Ports, Supervisor,
+    actors::FeedStatus,
     node::NodeTransfer,
     replication::ReplicationOptions,
+    rules::ids::RepositoryId,
     store::memory::MemoryStore,
     transport::{DialOptions, grpc::GrpcTransport},
 };
@@ -19,7 +22,11 @@ use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
-use tokio::{io::DuplexStream, sync::mpsc::Receiver, time::sleep};
+use tokio::{
+    io::DuplexStream,
+    sync::mpsc::Receiver,
+    time::{Instant, sleep},
+};
 
 /// Pause before a supervisor that could not start is started again.
 const RESTART: Duration = Duration::from_secs(1);
@@ -30,9 +37,11 @@ pub(crate) struct Supervisors {
     pub(crate) network: Network,
     pub(crate) records: Records,
     pub(crate) database: Arc<MemoryStore>,
+    pub(crate) repositories: Arc<[(String, RepositoryId)]>,
     pub(crate) config: Config,
     pub(crate) router: RouterOptions,
-    running: Arc<Mutex<BTreeMap<usize, Running>>>,
+    pub(crate) replication: ReplicationOptions,
+    pub(crate) running: Arc<Mutex<BTreeMap<usize, Running>>>,
 }
 
 #[derive(Clone)]
@@ -42,16 +51,6 @@ pub(crate) struct Running {
 }
 
 impl Supervisors {
-    pub(crate) fn new(
-        network: Network,
-        records: Records,
-        database: Arc<MemoryStore>,
-        config: Config,
-        router: RouterOptions,
-    ) -> Self {
-        Self { network, records, database, config, router, running: Arc::default() }
-    }
-
     /// A supervisor that runs and is not frozen.
     pub(crate) fn get(&self, number: usize) -> Option<Running> {
         let is_frozen = self.network.is_frozen(Machine::Supervisor(number));
@@ -61,6 +60,18 @@ impl Supervisors {
     pub(crate) fn all(&self) -> Vec<(usize, Running)> {
         let running = lock(&self.running).clone();
         running.into_iter().filter(|(number, _)| !self.network.is_frozen(Machine::Supervisor(*number))).collect()
+    }
+
+    /// Why not all supervisors vote and hear of changes.
+    pub(crate) async fn not_working(&self) -> Option<String> {
+        let is_deaf = |running: &Running| matches!(running.supervisor.feed_status(), FeedStatus::Deaf { .. });
+        if let Some((number, _)) = self.all().iter().find(|(_, running)| is_deaf(running)) {
+            return Some(format!("s{number} does not hear of changes"));
+        }
+        let Ok(Some(status)) = ClusterStatus::read(&*self.database).await else {
+            return Some("the database knows no supervisors".to_owned());
+        };
+        status.supervisors.iter().find(|one| !one.is_live).map(|one| format!("{} does not vote", one.name))
     }
 
     /// Runs a supervisor until its machine is killed. As a service manager, starts it again if it ends by itself.
@@ -100,12 +111,17 @@ impl Supervisors {
         let mut config = self.config.clone();
         config.name = Some(format!("s{number}").parse()?);
         let transport = GrpcTransport::new(DialOptions::from(&config.health))?.with_network(Arc::new(process.clone()));
-        let store = Arc::new(self.database.over(Arc::new(process.clone())));
+        let link = CheckedLink {
+            process: process.clone(),
+            database: self.database.clone(),
+            repositories: self.repositories.clone(),
+            records: self.records.clone(),
+            before: Mutex::default(),
+            calls: Mutex::new((Instant::now(), 0)),
+        };
+        let store = Arc::new(self.database.over(Arc::new(link)));
         let supervisor = Supervisor::assemble(config, Ports::new(store, transport)).await?;
-        let mut options = ReplicationOptions::default();
-        // As in the program.
-        options.first_pause = Duration::from_secs(1);
-        supervisor.start_replication(Arc::new(NodeTransfer), options).await?;
+        supervisor.start_replication(Arc::new(NodeTransfer), self.replication).await?;
         let router = LocalRouter::new(supervisor.clone(), self.router.clone())?;
         Ok(Running { supervisor, router })
     }
