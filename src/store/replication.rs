@@ -23,6 +23,7 @@ pub trait ReplicationStore: Send + Sync {
     fn replications_find<'a>(&'a self, scan: &'a ReplicationScan) -> Answer<'a, ReplicationsFound>;
     /// Takes replicas from the queue for this supervisor: those with the fewest up-to-date copies first, then the most
     /// recently queued. A claim that is not renewed within `lease` ends, and another supervisor may take the replica.
+    /// Claims and pauses that were set more than a second in the future end, too: the clock was set back.
     /// Returns none if the supervisor's incarnation is not current. Its earlier claims stay valid then.
     fn replications_claim<'a>(&'a self, claim: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>>;
     /// Renews claims for another `lease`. Returns those that still belong to this supervisor; the others must stop.

@@ -1,6 +1,9 @@
 //! Failures of the database: it is unreachable, comes back for one supervisor first, or its clock steps.
 
-use crate::world::{LIMIT, World, ms, node, path, verdict, write};
+use crate::{
+    replication::{hangs, heals, outdated_on_g3, replicate, succeeds},
+    world::{LIMIT, World, ms, node, path, verdict, write},
+};
 use quorate::{
     Error, Supervisor,
     rules::{
@@ -22,7 +25,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -277,4 +280,19 @@ async fn after_an_outage_a_new_repository_waits_for_votes_and_not_for_heartbeats
         .await;
         assert!(asked.elapsed() < ms(300), "{:?}", asked.elapsed());
     }
+}
+
+#[actix::test]
+async fn copies_of_a_dead_supervisor_go_on_after_the_databases_clock_stepped_back() {
+    let (clock, world) = Clock::world();
+    let (one, two) = (world.supervisor("s1").await, world.supervisor("s2").await);
+    let running = Arc::new(AtomicUsize::new(0));
+    replicate(&one, hangs(&running)).await;
+    outdated_on_g3(&world, &one, "r").await;
+    wait::until("it runs", LIMIT, || running.load(Ordering::SeqCst) == 1).await;
+    replicate(&two, succeeds).await;
+    // Without a graceful stop, as if the process had been killed.
+    drop(one);
+    clock.back(3_600_000);
+    heals(&world, "r", ms(25_000)).await;
 }

@@ -214,6 +214,29 @@ async fn claims_and_job_locks_end_at_the_same_time() {
 }
 
 #[tokio::test]
+async fn claims_and_pauses_end_when_the_clock_is_set_back() {
+    let fixture = Fixture::with(&Settings::of(Profile::Default)).await;
+    let beside = Beside { praefect: Praefect::new(&fixture.url, "praefect").await, fixture };
+    beside.outdated("a").await;
+    beside.find().await;
+    let run = async |sql| beside.praefect.client.batch_execute(sql).await.unwrap();
+    let claim_after_step = async || {
+        assert_eq!(beside.claim(LONG).await, []);
+        run("UPDATE replications SET free_at = free_at + interval '1 hour', set_at = set_at + interval '1 hour'").await;
+        beside.claim(LONG).await.pop().expect("a claim")
+    };
+    let forget_stamp = "UPDATE replications SET set_at = NULL";
+    beside.claim(LONG).await;
+    let claimed = claim_after_step().await;
+    run(forget_stamp).await;
+    beside.queue().replications_renew(&beside.fixture.voter, &[claimed.id].into(), LONG).await.unwrap();
+    let claimed = claim_after_step().await;
+    run(forget_stamp).await;
+    assert!(beside.end(&claimed, ReplicationResult::Failed { why: "disk full".to_owned(), pause: LONG }).await);
+    claim_after_step().await;
+}
+
+#[tokio::test]
 async fn jobs_of_a_dead_praefect_are_taken_over() {
     let beside = Beside::new().await;
     let id = beside.outdated("a").await;

@@ -9,6 +9,7 @@ mod feed;
 mod listing;
 mod opening;
 mod processes;
+mod replication;
 #[cfg(feature = "grpc")]
 #[path = "../support/restored.rs"]
 mod restored;

@@ -135,9 +135,12 @@ BEGIN
     PERFORM pg_advisory_xact_lock(hashtextextended(quorate_scoped('replications'), 0));
     moment := clock_timestamp();
     ends := moment + lease_ms * interval '1 millisecond';
+    -- Ends claims and pauses that are over, and those from before the clock was set back.
     UPDATE replications SET free_at = NULL, supervisor = NULL, incarnation = NULL, source = NULL, job = NULL
-    WHERE id = ANY (ARRAY(
-        SELECT id FROM replications WHERE free_at <= moment ORDER BY free_at LIMIT 1000 FOR UPDATE SKIP LOCKED));
+    WHERE id = ANY (
+        ARRAY(SELECT id FROM replications WHERE free_at <= moment ORDER BY free_at LIMIT 1000 FOR UPDATE SKIP LOCKED)
+        || ARRAY(SELECT id FROM replications WHERE free_at IS NOT NULL AND set_at > moment + interval '1 second'
+                 ORDER BY set_at LIMIT 1000 FOR UPDATE SKIP LOCKED));
     FOR one IN
         SELECT q.* FROM json_to_recordset(nodes) AS n (virtual_storage text, storage text)
         CROSS JOIN LATERAL (
@@ -183,8 +186,8 @@ BEGIN
                 CONTINUE;
             END IF;
         END IF;
-        UPDATE replications SET free_at = ends, supervisor = own_name, incarnation = own, source = sender, job = taken,
-            attempts = attempts + 1
+        UPDATE replications SET free_at = ends, set_at = moment, supervisor = own_name, incarnation = own, source = sender,
+            job = taken, attempts = attempts + 1
         WHERE id = one.id;
         claimed := claimed || json_build_object(
             'id', one.id, 'repository', one.repository_id, 'virtual_storage', one.virtual_storage,
@@ -193,7 +196,7 @@ BEGIN
     END LOOP;
     -- Pauses replicas that cannot be copied now, if there are so many that they hide the others.
     IF cardinality(claimed) = 0 AND cardinality(stuck) >= depth THEN
-        UPDATE replications SET free_at = moment + interval '10 seconds' WHERE id = ANY (ARRAY(
+        UPDATE replications SET free_at = moment + interval '10 seconds', set_at = moment WHERE id = ANY (ARRAY(
             SELECT id FROM replications WHERE id = ANY (stuck) AND free_at IS NULL FOR UPDATE SKIP LOCKED));
     END IF;
     RETURN array_to_json(claimed);
@@ -212,7 +215,7 @@ BEGIN
                        AND supervisor = own_name AND incarnation = own AND free_at > clock_timestamp()
                      ORDER BY id FOR UPDATE);
     ends := clock_timestamp() + lease_ms * interval '1 millisecond';
-    UPDATE replications SET free_at = ends WHERE id = ANY (renewed);
+    UPDATE replications SET free_at = ends, set_at = clock_timestamp() WHERE id = ANY (renewed);
     IF EXISTS (SELECT FROM replications WHERE id = ANY (renewed) AND job IS NOT NULL) THEN
         UPDATE replication_queue_job_lock SET triggered_at = timezone('UTC', ends) - interval '1 minute'
         WHERE job_id = ANY (ARRAY(SELECT job FROM replications WHERE id = ANY (renewed)));
@@ -276,7 +279,7 @@ BEGIN
     ELSE
         UPDATE replications SET supervisor = NULL, incarnation = NULL, source = NULL, job = NULL,
             free_at = CASE WHEN counts AND failure IS NOT NULL THEN clock_timestamp() + pause_ms * interval '1 millisecond' END,
-            error = coalesce(failure, error),
+            set_at = clock_timestamp(), error = coalesce(failure, error),
             attempts = CASE WHEN counts AND copied IS NOT NULL THEN 0
                             WHEN copied IS NULL AND failure IS NULL THEN attempts - 1 ELSE attempts END
         WHERE id = claim;

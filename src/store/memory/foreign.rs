@@ -137,6 +137,9 @@ impl MemoryStore {
         state.changes.iter_mut().for_each(|(_, change)| shift(&mut change.at));
         state.shard_changes.iter_mut().for_each(|(_, change)| shift(&mut change.at));
         state.shards.values_mut().for_each(|row| shift(&mut row.elected_at));
-        state.replications.values_mut().filter_map(|queued| queued.until.as_mut()).for_each(shift);
+        for queued in state.replications.values_mut() {
+            shift(&mut queued.set_at);
+            queued.until.iter_mut().for_each(shift);
+        }
     }
 }

@@ -4,7 +4,7 @@ use super::{MemoryStore, state::State};
 use crate::rules::{
     election::assignment::hosts,
     ids::{NodeId, RepositoryId, Storage, Voter},
-    time::micros,
+    time::{FUTURE_TOLERANCE, micros},
 };
 use crate::store::{
     Answer, ClaimedReplication, Outcome, ReplicationClaim, ReplicationId, ReplicationResult, ReplicationScan,
@@ -32,6 +32,8 @@ pub(super) struct Queued {
     claim: Option<(Voter, NodeId)>,
     /// End of the claim or of the pause after a failure; `None`: it can be claimed.
     pub(super) until: Option<i64>,
+    /// When `until` was set.
+    pub(super) set_at: i64,
 }
 
 impl Queued {
@@ -39,6 +41,16 @@ impl Queued {
     fn release(&mut self) {
         (self.claim, self.until) = (None, None);
     }
+    /// Lets its claim or pause last for this time.
+    fn last(&mut self, now: i64, time: Duration) {
+        (self.set_at, self.until) = (now, Some(now.saturating_add(micros(time))));
+    }
+
+    /// Whether its claim or pause is over, or was set before the clock was set back.
+    fn is_over(&self, now: i64) -> bool {
+        self.until.is_some_and(|until| until <= now || self.set_at > now.saturating_add(micros(FUTURE_TOLERANCE)))
+    }
+
     fn is_claimed_by(&self, voter: &Voter, now: i64) -> bool {
         self.claim.as_ref().is_some_and(|(by, _)| by == voter) && self.until.is_some_and(|until| until > now)
     }
@@ -65,7 +77,7 @@ impl ReplicationStore for MemoryStore {
             for id in claims {
                 let queued = state.replications.get_mut(id).filter(|queued| queued.is_claimed_by(voter, now));
                 if let Some(queued) = queued {
-                    queued.until = Some(now.saturating_add(micros(lease)));
+                    queued.last(now, lease);
                     own.insert(*id);
                 }
             }
@@ -127,7 +139,7 @@ impl State {
         self.count_rows(before.saturating_sub(self.replications.len()).saturating_add(queued));
         for ((repository, target), copies) in needed {
             self.replication_ids = self.replication_ids.saturating_add(1);
-            let queued = Queued { repository, target, copies, attempts: 0, claim: None, until: None };
+            let queued = Queued { repository, target, copies, attempts: 0, claim: None, until: None, set_at: now };
             self.replications.insert(ReplicationId(self.replication_ids), queued);
         }
         ReplicationsFound { queued: u64::try_from(queued).unwrap_or(u64::MAX), next }
@@ -139,8 +151,7 @@ impl State {
             return Vec::new();
         }
         let now = self.now;
-        let ended = |queued: &&mut Queued| queued.until.is_some_and(|until| until <= now);
-        self.replications.values_mut().filter(ended).for_each(Queued::release);
+        self.replications.values_mut().filter(|queued| queued.is_over(now)).for_each(Queued::release);
         let repositories = &self.repositories;
         self.replications.retain(|_, queued| {
             let row = repositories.get(&queued.repository);
@@ -161,7 +172,7 @@ impl State {
             let Some(source) = capacity.take(&queued.target, row.sources()) else { continue };
             let sender = NodeId::new(row.virtual_storage.clone(), source.clone());
             queued.claim = Some((claim.voter.clone(), sender));
-            queued.until = Some(now.saturating_add(micros(claim.lease)));
+            queued.last(now, claim.lease);
             queued.attempts = queued.attempts.saturating_add(1);
             claimed.push(ClaimedReplication {
                 id: *id,
@@ -197,9 +208,7 @@ impl State {
         match result {
             ReplicationResult::Copied if counts && done => drop(self.replications.remove(&claimed.id)),
             ReplicationResult::Copied if counts => queued.attempts = 0,
-            ReplicationResult::Failed { pause, .. } if counts => {
-                queued.until = Some(now.saturating_add(micros(*pause)))
-            }
+            ReplicationResult::Failed { pause, .. } if counts => queued.last(now, *pause),
             ReplicationResult::Released => queued.attempts = queued.attempts.saturating_sub(1),
             ReplicationResult::Copied | ReplicationResult::Failed { .. } => {}
         }

@@ -136,19 +136,33 @@ struct Free {
     attempts: u32,
 }
 
+/// Whether the claim or pause of a row is over, or was set before the clock was set back.
+macro_rules! over {
+    () => {
+        concat!("free_at <= ", now!(), " OR free_at IS NOT NULL AND set_at > ", now!(), " + 1000")
+    };
+}
+
+/// Assignments that let a claim or pause last for so many milliseconds.
+macro_rules! lasting {
+    ($millis:literal) => {
+        concat!("set_at = ", now!(), ", free_at = ", now!(), " + ", $millis)
+    };
+}
+
 /// Whether this supervisor could claim any. Without a lock, so that an idle cluster does not write.
 const ANY: &str = concat!(
-    "SELECT 'x' AS document WHERE EXISTS (SELECT 1 FROM replications WHERE free_at <= ",
-    now!(),
+    "SELECT 'x' AS document WHERE EXISTS (SELECT 1 FROM replications WHERE ",
+    over!(),
     ") OR EXISTS (SELECT 1 FROM json_each(?1) AS n CROSS JOIN replications AS q ON q.virtual_storage = ",
     "n.value ->> 'virtual_storage' AND q.target = n.value ->> 'storage' WHERE q.free_at IS NULL)"
 );
 
 const RELEASE: &str = concat!(
     "UPDATE replications SET free_at = NULL, supervisor = NULL, incarnation = NULL, source = NULL WHERE id IN ",
-    "(SELECT id FROM replications WHERE free_at <= ",
-    now!(),
-    " ORDER BY free_at LIMIT 1000)"
+    "(SELECT id FROM replications WHERE ",
+    over!(),
+    " LIMIT 1000)"
 );
 
 const CLAIMED: &str = "SELECT json_group_array(json_array(virtual_storage, target, source)) AS document \
@@ -200,9 +214,9 @@ fn claim(connection: &mut SqliteConnection, claim: &ReplicationClaim) -> Result<
             continue;
         };
         let take = concat!(
-            "UPDATE replications SET attempts = attempts + 1, supervisor = ?2, incarnation = ?3, source = ?4, free_at = ",
-            now!(),
-            " + ?5 WHERE id = ?1"
+            "UPDATE replications SET attempts = attempts + 1, supervisor = ?2, incarnation = ?3, source = ?4, ",
+            lasting!("?5"),
+            " WHERE id = ?1"
         );
         let take = Statement::new(take).bigint(queued.id).voter(&claim.voter).text(source.as_str());
         execute(connection, take.bigint(millis(claim.lease)))?;
@@ -221,11 +235,8 @@ fn claim(connection: &mut SqliteConnection, claim: &ReplicationClaim) -> Result<
     }
     if claimed.is_empty() && stuck.len() >= DEPTH {
         // So many that nothing can be done about now would hide the others.
-        let pause = concat!(
-            "UPDATE replications SET free_at = ",
-            now!(),
-            " + 10000 WHERE id IN (SELECT value FROM json_each(?1))"
-        );
+        let pause =
+            concat!("UPDATE replications SET ", lasting!("10000"), " WHERE id IN (SELECT value FROM json_each(?1))");
         execute(connection, Statement::new(pause).text(encode(op, &stuck)?))?;
     }
     Ok(claimed)
@@ -274,9 +285,9 @@ fn end(
         ReplicationResult::Released => (None, None, "attempts - 1"),
     };
     let release = concat!(
-        "UPDATE replications SET supervisor = NULL, incarnation = NULL, source = NULL, free_at = ",
-        now!(),
-        " + ?2, error = COALESCE(?3, error), attempts = CASE ?4 WHEN '0' THEN 0 WHEN 'attempts' THEN attempts ",
+        "UPDATE replications SET supervisor = NULL, incarnation = NULL, source = NULL, ",
+        lasting!("?2"),
+        ", error = COALESCE(?3, error), attempts = CASE ?4 WHEN '0' THEN 0 WHEN 'attempts' THEN attempts ",
         "ELSE attempts - 1 END WHERE id = ?1"
     );
     let release = Statement::new(release).bigint(claimed.id.0).optional_bigint(pause).optional_text(why).text(attempts);
@@ -348,9 +359,9 @@ impl ReplicationStore for SqliteStore {
             );
             let own: Vec<i64> = document(connection, op, Statement::new(own).text(encode(op, &claims)?).voter(&voter))?;
             let renew = concat!(
-                "UPDATE replications SET free_at = ",
-                now!(),
-                " + ?2 WHERE id IN (SELECT value FROM json_each(?1))"
+                "UPDATE replications SET ",
+                lasting!("?2"),
+                " WHERE id IN (SELECT value FROM json_each(?1))"
             );
             execute(connection, Statement::new(renew).text(encode(op, &own)?).bigint(millis(lease)))?;
             Ok(own.into_iter().map(ReplicationId).collect())

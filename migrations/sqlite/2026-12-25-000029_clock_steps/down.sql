@@ -1,0 +1,2 @@
+DROP INDEX replications_set;
+ALTER TABLE replications DROP COLUMN set_at;
