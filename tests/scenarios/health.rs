@@ -2,7 +2,7 @@
 //! is published.
 
 use crate::lab::{Kind, LIMIT, Lab, PROFILES, node, on_both, supervisor};
-use actix::{Actor, Addr};
+use actix::{Actor, Addr, AsyncContext, Context};
 use quorate::{
     Config,
     actors::{
@@ -36,6 +36,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::task::JoinHandle;
 
 /// A node, and whether its probe by this supervisor succeeds.
 type View = &'static [(&'static str, &'static str, bool)];
@@ -61,6 +62,8 @@ const fn same(shift: u64, who: &'static str, view: View, healthy: Healthy, signa
 struct Peer {
     shared: Arc<SharedState>,
     manager: Addr<HealthManager>,
+    /// Runs the manager.
+    task: JoinHandle<()>,
     nodes: BTreeMap<NodeId, (ScriptedNode, Addr<NodeActor>)>,
     told: Received<ConsensusChanged>,
     heard: usize,
@@ -91,7 +94,7 @@ async fn peer(lab: &Lab, name: &str, settings: &Settings, watched: BTreeSet<Node
         watching.push(WatchedNode { node: node.clone(), probe: Relay::to(&actor), round: Relay::to(&actor) });
         nodes.insert(node, (script, actor));
     }
-    let manager = HealthManager::new(HealthManagerConfig {
+    let actor = HealthManager::new(HealthManagerConfig {
         recusal: quorate::rules::health::recusal::Limits::default(),
         name: supervisor(name),
         address: None,
@@ -101,14 +104,16 @@ async fn peer(lab: &Lab, name: &str, settings: &Settings, watched: BTreeSet<Node
         store: lab.store.clone(),
         cells: shared.clone(),
         nodes: watching,
-    })
-    .start();
+    });
+    let context = Context::new();
+    let manager = context.address();
+    let task = actix_rt::spawn(context.into_future(actor));
     reports.set(manager.clone().recipient());
     rounds.set(manager.clone().recipient());
     let (inbox, told) = Inbox::<ConsensusChanged>::start();
     let notifier = Notifier::new(shared.clone(), Subscribers::default()).start();
     assert!(notifier.send(Subscribe(inbox.recipient())).await.unwrap());
-    Peer { shared, manager, nodes, told, heard: 0 }
+    Peer { shared, manager, task, nodes, told, heard: 0 }
 }
 
 fn up(view: View) -> BTreeMap<String, Vec<String>> {
@@ -184,6 +189,8 @@ async fn play(kind: Kind, steps: &'static [Step]) {
         for (number, step) in steps.iter().enumerate() {
             let what = format!("{kind:?} {profile:?} step {}", number + 1);
             if step.shift > 0 {
+                // Ends the other supervisors, or a late heartbeat would register them again.
+                peers.iter().filter(|(name, _)| **name != step.who).for_each(|(_, peer)| peer.task.abort());
                 lab.shift(step.shift).await;
             }
             if !peers.contains_key(step.who) {
