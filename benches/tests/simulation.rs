@@ -43,6 +43,15 @@ fn the_log_of_a_seed_shows_the_history_that_the_search_has_played() {
 }
 
 #[test]
+fn a_log_that_is_not_read_to_its_end_causes_no_errors() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_simulation"));
+    let played = command.args(["--seed", "7", "--log"]).stdout(writer).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&played.stderr), "");
+}
+
+#[test]
 fn arguments_that_are_not_allowed_are_named() {
     for (arguments, expected) in [
         (&["--seeds", "many"][..], "\"many\""),

@@ -93,6 +93,9 @@ fn one(seed: u64, keep: Option<&[usize]>, is_read: bool) -> Result<bool, Box<dyn
     if let Some(keep) = keep {
         plan.keep(keep);
     }
+    // Ends quietly if the log's reader does, as `head` or `less`. A panic would end only the task that prints.
+    // SAFETY: no handler is installed.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     // The nodes' files are written all the time, and need not outlive the process.
     let memory = Path::new("/dev/shm");
     let folder = if memory.is_dir() { tempfile::tempdir_in(memory)? } else { tempfile::tempdir()? };
