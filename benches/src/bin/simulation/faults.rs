@@ -35,6 +35,8 @@ const AFTER_DATABASE: Duration = Duration::from_secs(12);
 const COMPARED_WITHIN: Duration = Duration::from_secs(2);
 /// How often an operator looks, twice a second, whether a database must be repaired whose backup was put back.
 const REPAIR_TRIES: usize = 10;
+/// How often at most, if no supervisor runs yet. A start waits while the backup has a live supervisor of that name.
+const REPAIR_TRIES_MAX: usize = 60;
 /// How far a clock is set forward or back.
 const CLOCK_STEP: Duration = Duration::from_secs(30);
 /// Maximum number of switchovers in a row.
@@ -177,10 +179,10 @@ impl World {
 
     /// Begins a new era when a supervisor finds that the database is behind its nodes. At last does so anyway, for the follower.
     async fn repair(&self) {
-        for attempt in 1..=REPAIR_TRIES {
+        for attempt in 1..=REPAIR_TRIES_MAX {
             sleep(Duration::from_millis(500)).await;
             for (number, running) in self.supervisors.all() {
-                if running.supervisor.stale_database().is_some() || attempt == REPAIR_TRIES {
+                if running.supervisor.stale_database().is_some() || attempt >= REPAIR_TRIES {
                     let repaired = running.supervisor.repair("a backup was put back").await;
                     self.say(format!("s{number} repairs the database: {repaired:?}"));
                     if repaired.is_ok() {
@@ -189,6 +191,7 @@ impl World {
                 }
             }
         }
+        self.records.broken(format_args!("no supervisor repairs the database after a backup was put back"));
     }
 
     /// Tells a supervisor that a node has lost data. Returns whether it has recorded that.
