@@ -78,9 +78,12 @@ impl World {
             self.say(format!("{loss:?} is left out: {}", self.not_whole().await.unwrap_or_default()));
             return Ok(());
         }
-        if matches!(loss, Loss::OldDisk(_)) {
-            // Until the last epochs of the node are recorded, which begins five seconds after its start.
-            sleep(Duration::from_secs(7)).await;
+        let mut recorded = None;
+        if let Loss::OldDisk(node) = loss {
+            // The epochs of a node are recorded from five seconds after its start on, and each within two seconds.
+            sleep(Duration::from_secs(5)).await;
+            recorded = Some(lock(&self.nodes)[node - 1].disk.last_epoch());
+            sleep(Duration::from_secs(2)).await;
         }
         self.say(format!("{loss:?}"));
         match loss {
@@ -91,7 +94,7 @@ impl World {
                     node.kill(&self.network)?;
                     let (folder, last) = (node.next_folder(), node.disk.last_epoch());
                     node.disk = disks.map_or_else(|| Disk::empty(folder), Ok)?;
-                    node.disk.last_epoch() != last
+                    node.disk.last_epoch() != recorded.unwrap_or(last)
                 };
                 // Another disk is not put in before the node was missed.
                 sleep(phase.away + Duration::from_secs(1)).await;
