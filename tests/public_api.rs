@@ -13,6 +13,10 @@ mod first_release;
 #[path = "public_api/0a44549.rs"]
 #[rustfmt::skip]
 mod second_release;
+/// The public API of the third release. It must always compile.
+#[path = "public_api/1211aaa7.rs"]
+#[rustfmt::skip]
+mod third_release;
 
 use quorate::{
     Config, Ports, Supervisor, actors::NodeHandle, rules::settings::Profile, store::memory::MemoryStore,

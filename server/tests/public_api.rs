@@ -8,3 +8,7 @@ mod current;
 #[path = "public_api/0a44549.rs"]
 #[rustfmt::skip]
 mod second_release;
+/// That of the third release. It must always compile.
+#[path = "public_api/1211aaa7.rs"]
+#[rustfmt::skip]
+mod third_release;

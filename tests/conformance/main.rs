@@ -7,6 +7,8 @@
 mod postgres;
 mod sqlite;
 mod stored;
+#[cfg(feature = "grpc")]
+mod stored_node;
 #[path = "../support/postgres.rs"]
 mod support;
 

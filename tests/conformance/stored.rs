@@ -26,7 +26,7 @@ use std::{
 /// Number of repositories created; one of them is deleted.
 const REPOSITORIES: i64 = 6;
 /// The folder with the stored data.
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored");
+pub(crate) const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored");
 
 fn storage(name: &str) -> Storage {
     name.parse().unwrap()
@@ -165,7 +165,8 @@ fn dump(url: &str, to: &Path) {
 /// Reads copies of a release's data, first SQLite, then PostgreSQL.
 async fn found(release: &Path) -> [String; 2] {
     let folder = tempfile::tempdir().unwrap();
-    for file in fs::read_dir(release).unwrap().map(|file| file.unwrap()) {
+    // The subdirectories have the files of the node libraries.
+    for file in fs::read_dir(release).unwrap().map(|file| file.unwrap()).filter(|file| file.path().is_file()) {
         fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
     }
     let log = FileEpochStore::open(folder.path().join("g1.epochs")).unwrap();

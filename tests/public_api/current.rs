@@ -106,6 +106,7 @@ use quorate::fencing::MemoryEpochStore as _;
 use quorate::fencing::MissingEpoch as _;
 use quorate::fencing::Observed as _;
 use quorate::fencing::PRIMARY_KEY as _;
+use quorate::fencing::PRIMARY_LOG_KEY as _;
 use quorate::fencing::REPOSITORY_KEY as _;
 use quorate::fencing::Reached as _;
 use quorate::fencing::StoreAnswer as _;
@@ -149,10 +150,17 @@ use quorate::node::CatchUpRequest as _;
 use quorate::node::Node as _;
 use quorate::node::NodeServer as _;
 use quorate::node::NodeTransfer as _;
+use quorate::node::ReadLayer as _;
+use quorate::node::ReadService as _;
 use quorate::node::RemoveReply as _;
 use quorate::node::RemoveRequest as _;
+use quorate::node::ReplicaChannel as _;
+use quorate::node::ReplicaData as _;
+use quorate::node::ReplicaMetadata as _;
 use quorate::node::Repository as _;
 use quorate::node::Source as _;
+use quorate::node::StorageNode as _;
+use quorate::node::StoredRepository as _;
 use quorate::open_store as _;
 use quorate::replication::CancelReason as _;
 use quorate::replication::CopyError as _;
@@ -261,6 +269,7 @@ use quorate::rules::health::Via as _;
 use quorate::rules::health::VoteRow as _;
 use quorate::rules::ids::BYTES_MAX as _;
 use quorate::rules::ids::ClusterId as _;
+use quorate::rules::ids::ClusterName as _;
 use quorate::rules::ids::DecisionId as _;
 use quorate::rules::ids::EpochLogId as _;
 use quorate::rules::ids::Incarnation as _;
@@ -277,21 +286,32 @@ use quorate::rules::ids::Storage as _;
 use quorate::rules::ids::SupervisorName as _;
 use quorate::rules::ids::VirtualStorage as _;
 use quorate::rules::ids::Voter as _;
+use quorate::rules::ids::Zone as _;
 use quorate::rules::inspection::Availability as _;
 use quorate::rules::inspection::ChangeGroup as _;
 use quorate::rules::inspection::ChangeSummary as _;
 use quorate::rules::inspection::Forecast as _;
 use quorate::rules::inspection::Placement as _;
+use quorate::rules::inspection::RepositoryGroup as _;
+use quorate::rules::inspection::RepositoryIndex as _;
+use quorate::rules::inspection::RepositoryState as _;
 use quorate::rules::inspection::availability as _;
 use quorate::rules::inspection::forecast as _;
+use quorate::rules::inspection::forecast_of as _;
+use quorate::rules::inspection::forecasts as _;
 use quorate::rules::inspection::merge as _;
 use quorate::rules::inspection::merge_groups as _;
+use quorate::rules::labels::ClusterLabels as _;
+use quorate::rules::labels::ClusterName as _;
+use quorate::rules::labels::LabelChange as _;
+use quorate::rules::labels::Zone as _;
 use quorate::rules::settings::Profile as _;
 use quorate::rules::settings::Settings as _;
 use quorate::rules::settings::WithoutCandidate as _;
 use quorate::rules::time::Age as _;
 use quorate::rules::time::DatabaseTime as _;
 use quorate::store::Acknowledged as _;
+use quorate::store::AddedRepository as _;
 use quorate::store::Answer as _;
 use quorate::store::AppliedWrite as _;
 use quorate::store::COMPARISON_LIMIT as _;
@@ -301,8 +321,10 @@ use quorate::store::CensusStore as _;
 use quorate::store::Change as _;
 use quorate::store::ChangeFeed as _;
 use quorate::store::ChangeKind as _;
+use quorate::store::ChangedRepositories as _;
 use quorate::store::ClaimedReplication as _;
 use quorate::store::ClusterDetails as _;
+use quorate::store::ClusterEvent as _;
 use quorate::store::Copies as _;
 use quorate::store::Created as _;
 use quorate::store::Current as _;
@@ -311,6 +333,8 @@ use quorate::store::ElectionSnapshot as _;
 use quorate::store::ElectionStore as _;
 use quorate::store::EpochLogChange as _;
 use quorate::store::EpochLogStore as _;
+use quorate::store::EventKind as _;
+use quorate::store::EventPage as _;
 use quorate::store::Expected as _;
 use quorate::store::FailoverBatch as _;
 use quorate::store::FailoverOutcome as _;
@@ -333,6 +357,7 @@ use quorate::store::Maintenance as _;
 use quorate::store::NewOperation as _;
 use quorate::store::NewRepository as _;
 use quorate::store::Operation as _;
+use quorate::store::OperationSearch as _;
 use quorate::store::OperationStore as _;
 use quorate::store::Outcome as _;
 use quorate::store::Polled as _;
@@ -351,6 +376,7 @@ use quorate::store::ReplicationStore as _;
 use quorate::store::ReplicationsFound as _;
 use quorate::store::RepositoriesCount as _;
 use quorate::store::RepositoryPage as _;
+use quorate::store::RepositorySearch as _;
 use quorate::store::RepositoryStore as _;
 use quorate::store::Scope as _;
 use quorate::store::ShardExpected as _;
@@ -371,9 +397,12 @@ use quorate::store::VoteBatch as _;
 use quorate::store::VotesWritten as _;
 use quorate::store::WriteResult as _;
 use quorate::store::memory::Activity as _;
+use quorate::store::memory::Backup as _;
 use quorate::store::memory::Clock as _;
 use quorate::store::memory::ManualClock as _;
 use quorate::store::memory::MemoryStore as _;
+use quorate::store::memory::Passing as _;
+use quorate::store::memory::StoreLink as _;
 use quorate::store::memory::StoredVote as _;
 use quorate::store::postgres::PostgresOptions as _;
 use quorate::store::postgres::PostgresStore as _;
@@ -456,6 +485,7 @@ use quorate::testing::store_suite::Story as _;
 use quorate::testing::store_suite::run as _;
 use quorate::testing::store_suite::run_all as _;
 use quorate::testing::store_suite::stories as _;
+use quorate::testing::use_no_other_threads as _;
 use quorate::testing::wait::until as _;
 use quorate::testing::wait::until_async as _;
 use quorate::testing::wait::within as _;
@@ -486,6 +516,7 @@ use quorate::transport::grpc::CallHook as _;
 use quorate::transport::grpc::Connection as _;
 use quorate::transport::grpc::GrpcTransport as _;
 use quorate::transport::grpc::Handshaker as _;
+use quorate::transport::grpc::Network as _;
 use quorate::transport::grpc::NodeChannel as _;
 use quorate::transport::grpc::Propagate as _;
 use quorate::transport::grpc::RawConnection as _;
@@ -578,6 +609,11 @@ fn functions() {
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &[quorate::Written]) -> Result<Vec<Result<quorate::rules::epoch::Generation, quorate::Error>>, quorate::Error> { <quorate::Supervisor<C>>::acknowledge_all(a0, a1).await } }
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &quorate::rules::election::Primary, a2: &std::collections::BTreeSet<quorate::rules::ids::Storage>) -> Result<quorate::rules::epoch::Generation, quorate::Error> { <quorate::Supervisor<C>>::acknowledge(a0, a1, a2).await } }
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: quorate::rules::ids::RepositoryId, a2: Option<&quorate::rules::election::Fence>, a3: &std::collections::BTreeSet<quorate::rules::ids::Storage>) -> Result<quorate::rules::epoch::Generation, quorate::Error> { <quorate::Supervisor<C>>::generation_increment(a0, a1, a2, a3).await } }
+    { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> std::collections::BTreeSet<quorate::rules::ids::NodeId> { <quorate::Supervisor<C>>::quorum_healthy(a0) } }
+    { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: Option<quorate::rules::ids::RepositoryId>, a2: usize, a3: impl std::ops::Fn(&quorate::rules::inspection::RepositoryState) -> bool) -> Result<Option<Vec<quorate::rules::ids::RepositoryId>>, quorate::Error> { <quorate::Supervisor<C>>::repositories_in_state(a0, a1, a2, a3).await } }
+    { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &std::collections::BTreeSet<quorate::rules::ids::RepositoryId>) -> Result<Vec<quorate::store::ListedRepository>, quorate::Error> { <quorate::Supervisor<C>>::repositories_by_id(a0, a1).await } }
+    { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &quorate::store::RepositorySearch) -> Result<Vec<quorate::store::ListedRepository>, quorate::Error> { <quorate::Supervisor<C>>::repositories_search(a0, a1).await } }
+    { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &quorate::rules::ids::VirtualStorage, a2: Vec<quorate::store::NewRepository>) -> Result<Vec<quorate::store::AddedRepository>, quorate::Error> { <quorate::Supervisor<C>>::repositories_add(a0, a1, a2).await } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> Option<quorate::rules::epoch::StaleDatabase> { <quorate::Supervisor<C>>::stale_database(a0) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> quorate::rules::epoch::DatabaseComparison { <quorate::Supervisor<C>>::database_comparison(a0) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> Option<quorate::rules::epoch::Reported> { <quorate::Supervisor<C>>::reported(a0) } }
@@ -616,6 +652,11 @@ fn functions() {
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: std::time::Duration, a2: &str, a3: &str) -> Result<(), quorate::Error> { <quorate::Supervisor<C>>::pause_failover(a0, a1, a2, a3).await } }
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> Result<(), quorate::Error> { <quorate::Supervisor<C>>::resume_failover(a0).await } }
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> Result<quorate::store::Maintenance, quorate::Error> { <quorate::Supervisor<C>>::maintenance(a0).await } }
+    { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> quorate::rules::labels::ClusterLabels { <quorate::Supervisor<C>>::labels(a0) } }
+    { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &quorate::rules::labels::LabelChange) -> Result<(), quorate::Error> { <quorate::Supervisor<C>>::label_set(a0, a1).await } }
+    { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: Option<i64>, a2: u32) -> Result<Option<quorate::store::EventPage>, quorate::Error> { <quorate::Supervisor<C>>::events(a0, a1, a2).await } }
+    { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: std::time::Duration) -> Result<Vec<quorate::store::ClusterEvent>, quorate::Error> { <quorate::Supervisor<C>>::recent_events(a0, a1).await } }
+    { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &quorate::store::OperationSearch) -> Result<Vec<quorate::store::Operation>, quorate::Error> { <quorate::Supervisor<C>>::operations_search(a0, a1).await } }
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &quorate::store::NewOperation) -> Result<Option<quorate::store::Operation>, quorate::Error> { <quorate::Supervisor<C>>::operation_begin(a0, a1).await } }
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &str, a2: &str) -> Result<(), quorate::Error> { <quorate::Supervisor<C>>::operation_end(a0, a1, a2).await } }
     { async fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: u32) -> Result<Vec<quorate::store::Operation>, quorate::Error> { <quorate::Supervisor<C>>::operations(a0, a1).await } }
@@ -660,6 +701,7 @@ fn functions() {
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> tokio::sync::watch::Receiver<quorate::actors::BulkFailoverProgress> { <quorate::Supervisor<C>>::bulk_failover(a0) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> std::sync::Arc<[quorate::actors::NodeHandle<C>]> { <quorate::Supervisor<C>>::nodes(a0) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &quorate::rules::ids::NodeId) -> Option<quorate::actors::NodeHandle<C>> { <quorate::Supervisor<C>>::node(a0, a1) } }
+    { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>, a1: &quorate::rules::election::Primary) -> Option<quorate::rules::ids::EpochLogId> { <quorate::Supervisor<C>>::epoch_log(a0, a1) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> std::sync::Arc<quorate::Config> { <quorate::Supervisor<C>>::config(a0) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> Option<quorate::rules::ids::Voter> { <quorate::Supervisor<C>>::voter(a0) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate::Supervisor<C>) -> Option<quorate::rules::health::RecusalReason> { <quorate::Supervisor<C>>::recused(a0) } }
@@ -788,6 +830,13 @@ fn functions() {
     { fn call<T>(a0: quorate::node::NodeServer<T>, a1: usize) -> quorate::node::NodeServer<T> { <quorate::node::NodeServer<T>>::max_encoding_message_size(a0, a1) } }
     { fn call(a0: &quorate::rules::ids::Storage, a1: &quorate::transport::NodeAddress) -> quorate::node::Source { <quorate::node::Source>::new(a0, a1) } }
     { fn call<'own>(a0: &'own quorate::node::Source) -> Result<quorate::transport::NodeAddress, quorate::transport::InvalidAddress> { <quorate::node::Source>::address(a0) } }
+    { fn call(a0: quorate::rules::ids::Storage, a1: impl std::convert::Into<std::path::PathBuf>, a2: std::sync::Arc<dyn quorate::node::ReplicaData>) -> Result<quorate::node::StorageNode, quorate::fencing::EpochStoreError> { <quorate::node::StorageNode>::open(a0, a1, a2) } }
+    { fn call(a0: quorate::rules::ids::Storage, a1: impl std::convert::Into<std::path::PathBuf>, a2: std::sync::Arc<dyn quorate::node::ReplicaData>, a3: quorate::transport::DialOptions) -> Result<quorate::node::StorageNode, quorate::fencing::EpochStoreError> { <quorate::node::StorageNode>::open_with_tls(a0, a1, a2, a3) } }
+    { fn call(a0: quorate::rules::ids::Storage, a1: std::sync::Arc<dyn quorate::fencing::EpochStore>, a2: impl std::convert::Into<std::path::PathBuf>, a3: std::sync::Arc<dyn quorate::node::ReplicaData>, a4: quorate::transport::grpc::GrpcTransport) -> Result<quorate::node::StorageNode, quorate::fencing::EpochStoreError> { <quorate::node::StorageNode>::assemble(a0, a1, a2, a3, a4) } }
+    { fn call<'own>(a0: &'own quorate::node::StorageNode) -> tower::layer::util::Stack<quorate::node::ReadLayer, quorate::fencing::FenceLayer> { <quorate::node::StorageNode>::layer(a0) } }
+    { fn call<'own>(a0: &'own quorate::node::StorageNode) -> tonic::service::Routes { <quorate::node::StorageNode>::services(a0) } }
+    { fn call<M>(a0: &tonic::Request<M>) -> Result<quorate::node::StoredRepository, tonic::Status> { <quorate::node::StorageNode>::repository(a0) } }
+    { async fn call<'own, M, R, T, A, F>(a0: &'own quorate::node::StorageNode, a1: tonic::Request<M>, a2: impl std::ops::FnOnce(quorate::node::StoredRepository, M) -> A + Send + 'static, a3: impl std::ops::Fn(quorate::node::ReplicaChannel, M) -> F + Send + 'static) -> Result<tonic::Response<R>, tonic::Status> where M: Clone + Send + 'static, R: Default + Send + 'static, T: Send + 'static, A: std::future::Future<Output = Result<R, tonic::Status>> + Send + 'static, F: std::future::Future<Output = Result<T, tonic::Status>> + Send + 'static { <quorate::node::StorageNode>::write(a0, a1, a2, a3).await } }
     { async fn call(a0: &quorate::Config) -> Result<std::sync::Arc<dyn quorate::store::Store>, quorate::Error> { quorate::open_store(a0).await } }
     { fn call(a0: quorate::replication::CancelReason) -> &'static str { <quorate::replication::CancelReason>::as_str(a0) } }
     { fn call<'own, C>(a0: &'own quorate::replication::Replication<C>) -> Option<quorate::rules::election::Primary> { <quorate::replication::Replication<C>>::primary(a0) } }
@@ -863,6 +912,8 @@ fn functions() {
     { fn call<'own>(a0: &'own quorate::rules::health::VoteRow, a1: i64) -> quorate::rules::health::VoteRow { <quorate::rules::health::VoteRow>::aged(a0, a1) } }
     { fn call(a0: impl std::convert::Into<String>) -> Result<quorate::rules::ids::ClusterId, quorate::rules::ids::InvalidName> { <quorate::rules::ids::ClusterId>::new(a0) } }
     { fn call<'own>(a0: &'own quorate::rules::ids::ClusterId) -> &'own str { <quorate::rules::ids::ClusterId>::as_str(a0) } }
+    { fn call(a0: impl std::convert::Into<String>) -> Result<quorate::rules::ids::ClusterName, quorate::rules::ids::InvalidName> { <quorate::rules::ids::ClusterName>::new(a0) } }
+    { fn call<'own>(a0: &'own quorate::rules::ids::ClusterName) -> &'own str { <quorate::rules::ids::ClusterName>::as_str(a0) } }
     { fn call(a0: impl std::convert::Into<String>) -> Result<quorate::rules::ids::DecisionId, quorate::rules::ids::InvalidName> { <quorate::rules::ids::DecisionId>::new(a0) } }
     { fn call<'own>(a0: &'own quorate::rules::ids::DecisionId) -> &'own str { <quorate::rules::ids::DecisionId>::as_str(a0) } }
     { fn call(a0: impl std::convert::Into<String>) -> Result<quorate::rules::ids::EpochLogId, quorate::rules::ids::InvalidName> { <quorate::rules::ids::EpochLogId>::new(a0) } }
@@ -879,10 +930,26 @@ fn functions() {
     { fn call(a0: Option<&quorate::rules::ids::SupervisorName>, a1: &str, a2: Option<&str>) -> Result<quorate::rules::ids::SupervisorName, quorate::rules::ids::InvalidSupervisorName> { <quorate::rules::ids::SupervisorName>::generate(a0, a1, a2) } }
     { fn call(a0: impl std::convert::Into<String>) -> Result<quorate::rules::ids::VirtualStorage, quorate::rules::ids::InvalidName> { <quorate::rules::ids::VirtualStorage>::new(a0) } }
     { fn call<'own>(a0: &'own quorate::rules::ids::VirtualStorage) -> &'own str { <quorate::rules::ids::VirtualStorage>::as_str(a0) } }
+    { fn call(a0: impl std::convert::Into<String>) -> Result<quorate::rules::ids::Zone, quorate::rules::ids::InvalidName> { <quorate::rules::ids::Zone>::new(a0) } }
+    { fn call<'own>(a0: &'own quorate::rules::ids::Zone) -> &'own str { <quorate::rules::ids::Zone>::as_str(a0) } }
+    { fn call(a0: quorate::rules::inspection::RepositoryState, a1: Vec<quorate::rules::ids::RepositoryId>) -> quorate::rules::inspection::RepositoryGroup { <quorate::rules::inspection::RepositoryGroup>::new(a0, a1) } }
+    { fn call<'own>(a0: &'own mut quorate::rules::inspection::RepositoryIndex, a1: impl std::iter::IntoIterator<Item = quorate::rules::ids::RepositoryId>, a2: Vec<quorate::rules::inspection::RepositoryGroup>) { <quorate::rules::inspection::RepositoryIndex>::update(a0, a1, a2) } }
+    { fn call<'own>(a0: &'own quorate::rules::inspection::RepositoryIndex) -> Option<quorate::rules::ids::RepositoryId> { <quorate::rules::inspection::RepositoryIndex>::last(a0) } }
+    { fn call<'own>(a0: &'own quorate::rules::inspection::RepositoryIndex) -> Vec<quorate::rules::inspection::Placement> { <quorate::rules::inspection::RepositoryIndex>::placements(a0) } }
+    { fn call<'own>(a0: &'own quorate::rules::inspection::RepositoryIndex, a1: Option<quorate::rules::ids::RepositoryId>, a2: usize, a3: impl std::ops::Fn(&quorate::rules::inspection::RepositoryState) -> bool) -> Vec<quorate::rules::ids::RepositoryId> { <quorate::rules::inspection::RepositoryIndex>::find(a0, a1, a2, a3) } }
+    { fn call(a0: quorate::rules::ids::VirtualStorage, a1: Option<quorate::rules::ids::Storage>, a2: std::collections::BTreeSet<quorate::rules::ids::Storage>, a3: std::collections::BTreeSet<quorate::rules::ids::Storage>) -> quorate::rules::inspection::RepositoryState { <quorate::rules::inspection::RepositoryState>::new(a0, a1, a2, a3) } }
+    { fn call<'own>(a0: &'own quorate::rules::inspection::RepositoryState, a1: &std::collections::BTreeSet<quorate::rules::ids::NodeId>) -> quorate::rules::inspection::Availability { <quorate::rules::inspection::RepositoryState>::availability(a0, a1) } }
+    { fn call<'own>(a0: &'own quorate::rules::inspection::RepositoryState, a1: &quorate::rules::ids::Storage) -> bool { <quorate::rules::inspection::RepositoryState>::is_on(a0, a1) } }
     { fn call<'a>(a0: impl std::iter::IntoIterator<Item = &'a quorate::rules::inspection::Placement>, a1: &std::collections::BTreeSet<quorate::rules::ids::NodeId>) -> quorate::rules::inspection::Availability { quorate::rules::inspection::availability(a0, a1) } }
     { fn call<'a>(a0: &quorate::rules::ids::NodeId, a1: impl std::iter::IntoIterator<Item = &'a quorate::rules::inspection::Placement>, a2: &std::collections::BTreeSet<quorate::rules::ids::NodeId>) -> quorate::rules::inspection::Forecast { quorate::rules::inspection::forecast(a0, a1, a2) } }
+    { fn call<'a>(a0: &std::collections::BTreeSet<quorate::rules::ids::NodeId>, a1: impl std::iter::IntoIterator<Item = &'a quorate::rules::inspection::Placement>, a2: &std::collections::BTreeSet<quorate::rules::ids::NodeId>) -> quorate::rules::inspection::Forecast { quorate::rules::inspection::forecast_of(a0, a1, a2) } }
+    { fn call<'a>(a0: impl std::iter::IntoIterator<Item = &'a quorate::rules::inspection::Placement>, a1: &std::collections::BTreeSet<quorate::rules::ids::NodeId>) -> std::collections::BTreeMap<quorate::rules::ids::NodeId, quorate::rules::inspection::Forecast> { quorate::rules::inspection::forecasts(a0, a1) } }
     { fn call(a0: Vec<quorate::rules::inspection::ChangeSummary>) -> Vec<quorate::rules::inspection::ChangeSummary> { quorate::rules::inspection::merge(a0) } }
     { fn call(a0: Vec<quorate::rules::inspection::ChangeGroup>) -> Vec<quorate::rules::inspection::ChangeSummary> { quorate::rules::inspection::merge_groups(a0) } }
+    { fn call<'own>(a0: &'own quorate::rules::labels::ClusterLabels, a1: &quorate::rules::ids::Zone) -> std::collections::BTreeSet<quorate::rules::ids::NodeId> { <quorate::rules::labels::ClusterLabels>::nodes_in(a0, a1) } }
+    { fn call<'own>(a0: &'own quorate::rules::labels::ClusterLabels, a1: &quorate::rules::ids::VirtualStorage) -> std::collections::BTreeSet<quorate::rules::ids::Storage> { <quorate::rules::labels::ClusterLabels>::preferred(a0, a1) } }
+    { fn call<'own>(a0: &'own quorate::rules::labels::ClusterLabels, a1: &quorate::rules::ids::VirtualStorage) -> std::collections::BTreeMap<quorate::rules::ids::Storage, quorate::rules::ids::Zone> { <quorate::rules::labels::ClusterLabels>::zones_of(a0, a1) } }
+    { fn call<'own>(a0: &'own mut quorate::rules::labels::ClusterLabels, a1: &quorate::rules::labels::LabelChange) { <quorate::rules::labels::ClusterLabels>::apply(a0, a1) } }
     { fn call(a0: quorate::rules::settings::Profile) -> &'static str { <quorate::rules::settings::Profile>::as_str(a0) } }
     { fn call(a0: quorate::rules::settings::Profile) -> quorate::rules::settings::Settings { <quorate::rules::settings::Settings>::of(a0) } }
     { fn call<'own>(a0: &'own quorate::rules::settings::Settings) -> Vec<String> { <quorate::rules::settings::Settings>::problems(a0) } }
@@ -892,12 +959,18 @@ fn functions() {
     { fn call(a0: quorate::rules::epoch::Generation, a1: Option<quorate::rules::epoch::Generation>) -> quorate::store::Acknowledged { <quorate::store::Acknowledged>::new(a0, a1) } }
     { fn call(a0: quorate::rules::ids::RepositoryId, a1: quorate::rules::election::Fence, a2: std::collections::BTreeSet<quorate::rules::ids::Storage>, a3: quorate::store::Copies) -> quorate::store::AppliedWrite { <quorate::store::AppliedWrite>::new(a0, a1, a2, a3) } }
     { fn call(a0: quorate::store::ChangeKind) -> quorate::store::Change { <quorate::store::Change>::everything(a0) } }
+    { fn call(a0: quorate::store::FeedPosition, a1: Option<std::collections::BTreeSet<quorate::rules::ids::RepositoryId>>) -> quorate::store::ChangedRepositories { <quorate::store::ChangedRepositories>::new(a0, a1) } }
+    { fn call(a0: i64, a1: quorate::rules::time::Age, a2: quorate::store::EventKind) -> quorate::store::ClusterEvent { <quorate::store::ClusterEvent>::new(a0, a1, a2) } }
     { fn call<'own>(a0: &'own quorate::store::Current, a1: &quorate::rules::election::Fence) -> bool { <quorate::store::Current>::admits(a0, a1) } }
+    { fn call(a0: Vec<quorate::store::ClusterEvent>, a1: i64) -> quorate::store::EventPage { <quorate::store::EventPage>::new(a0, a1) } }
     { fn call(a0: impl std::convert::Into<String>) -> quorate::store::HistoryPosition { <quorate::store::HistoryPosition>::new(a0) } }
     { fn call<'own>(a0: &'own quorate::store::HistoryPosition) -> &'own str { <quorate::store::HistoryPosition>::as_str(a0) } }
     { fn call<'own>(a0: &'own quorate::store::ListedRepository, a1: &quorate::rules::ids::VirtualStorage) -> quorate::rules::inspection::Placement { <quorate::store::ListedRepository>::placement(a0, a1) } }
     { fn call(a0: quorate::rules::ids::VirtualStorage, a1: quorate::rules::ids::RelativePath, a2: Vec<quorate::rules::ids::Storage>) -> quorate::store::NewRepository { <quorate::store::NewRepository>::new(a0, a1, a2) } }
+    { fn call(a0: std::time::Duration, a1: u32) -> quorate::store::OperationSearch { <quorate::store::OperationSearch>::new(a0, a1) } }
+    { fn call(a0: quorate::store::OperationSearch) -> quorate::store::OperationSearch { <quorate::store::OperationSearch>::without_records(a0) } }
     { fn call<T, U>(a0: quorate::store::Outcome<T>, a1: impl std::ops::FnOnce(T) -> U) -> quorate::store::Outcome<U> { <quorate::store::Outcome<T>>::map(a0, a1) } }
+    { fn call(a0: quorate::rules::ids::VirtualStorage, a1: u32) -> quorate::store::RepositorySearch { <quorate::store::RepositorySearch>::new(a0, a1) } }
     { fn call(a0: quorate::store::StoreOp, a1: quorate::store::StoreErrorKind) -> quorate::store::StoreError { <quorate::store::StoreError>::new(a0, a1) } }
     { fn call(a0: quorate::store::StoreOp, a1: quorate::store::StoreErrorKind, a2: impl std::convert::Into<Box<dyn std::error::Error + Send + Sync>>) -> quorate::store::StoreError { <quorate::store::StoreError>::with_source(a0, a1, a2) } }
     { fn call<'own>(a0: &'own quorate::store::StoreError) -> quorate::store::StoreOp { <quorate::store::StoreError>::op(a0) } }
@@ -911,6 +984,8 @@ fn functions() {
     { fn call<'own>(a0: &'own quorate::store::memory::ManualClock, a1: std::time::Duration) { <quorate::store::memory::ManualClock>::advance(a0, a1) } }
     { fn call<'own>(a0: &'own quorate::store::memory::ManualClock, a1: std::time::Duration) { <quorate::store::memory::ManualClock>::step_back(a0, a1) } }
     { fn call<'own>(a0: &'own quorate::store::memory::ManualClock) -> quorate::store::memory::Clock { <quorate::store::memory::ManualClock>::clock(a0) } }
+    { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore) -> quorate::store::memory::Backup { <quorate::store::memory::MemoryStore>::backup(a0) } }
+    { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore, a1: &quorate::store::memory::Backup) { <quorate::store::memory::MemoryStore>::restore(a0, a1) } }
     { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore) { <quorate::store::memory::MemoryStore>::cut_listeners(a0) } }
     { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore, a1: bool) { <quorate::store::memory::MemoryStore>::silence_listeners(a0, a1) } }
     { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore, a1: bool) { <quorate::store::memory::MemoryStore>::disable_notifications(a0, a1) } }
@@ -936,6 +1011,7 @@ fn functions() {
     { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore, a1: &quorate::rules::ids::NodeId, a2: std::time::Duration) { <quorate::store::memory::MemoryStore>::penalise(a0, a1, a2) } }
     { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore) { <quorate::store::memory::MemoryStore>::replace_database(a0) } }
     { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore, a1: std::time::Duration) { <quorate::store::memory::MemoryStore>::shift_stamps(a0, a1) } }
+    { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore, a1: std::sync::Arc<dyn quorate::store::memory::StoreLink>) -> quorate::store::memory::MemoryStore { <quorate::store::memory::MemoryStore>::over(a0, a1) } }
     { fn call(a0: quorate::store::memory::Clock) -> quorate::store::memory::MemoryStore { <quorate::store::memory::MemoryStore>::new(a0) } }
     { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore) -> quorate::store::memory::MemoryStore { <quorate::store::memory::MemoryStore>::beside(a0) } }
     { fn call<'own>(a0: &'own quorate::store::memory::MemoryStore) -> std::collections::BTreeMap<quorate::store::StoreOp, quorate::store::memory::Activity> { <quorate::store::memory::MemoryStore>::activity(a0) } }
@@ -1018,6 +1094,7 @@ fn functions() {
     { async fn call(a0: &quorate::testing::store_suite::Story, a1: std::sync::Arc<dyn quorate::store::Store>) { quorate::testing::store_suite::run(a0, a1).await } }
     { async fn call(a0: &(impl std::ops::Fn() -> futures_util::future::BoxFuture<'static, std::sync::Arc<dyn quorate::store::Store>>)) { quorate::testing::store_suite::run_all(a0).await } }
     { fn call() -> Vec<quorate::testing::store_suite::Story> { quorate::testing::store_suite::stories() } }
+    { fn call() { quorate::testing::use_no_other_threads() } }
     { async fn call(a0: &str, a1: std::time::Duration, a2: impl std::ops::FnMut() -> bool) { quorate::testing::wait::until(a0, a1, a2).await } }
     { async fn call(a0: &str, a1: std::time::Duration, a2: impl std::ops::AsyncFnMut() -> bool) { quorate::testing::wait::until_async(a0, a1, a2).await } }
     { async fn call<T>(a0: &str, a1: std::time::Duration, a2: impl std::future::Future<Output = T>) -> T { quorate::testing::wait::within(a0, a1, a2).await } }
@@ -1030,11 +1107,13 @@ fn functions() {
     { fn call<'own>(a0: &'own quorate::transport::TrafficErrors) -> (u32, u32) { <quorate::transport::TrafficErrors>::take(a0) } }
     { async fn call<'own>(a0: &'own quorate::transport::TrafficErrors) { <quorate::transport::TrafficErrors>::recorded(a0).await } }
     { fn call(a0: quorate::transport::grpc::Connection) -> quorate::transport::grpc::Connection { <quorate::transport::grpc::Connection>::surviving(a0) } }
+    { fn call<'own>(a0: &'own quorate::transport::grpc::Connection) { <quorate::transport::grpc::Connection>::end_pause(a0) } }
     { fn call(a0: quorate::transport::DialOptions) -> Result<quorate::transport::grpc::GrpcTransport, quorate::transport::DialError> { <quorate::transport::grpc::GrpcTransport>::new(a0) } }
     { fn call(a0: quorate::transport::grpc::GrpcTransport, a1: std::sync::Arc<dyn quorate::transport::MethodClassifier>) -> quorate::transport::grpc::GrpcTransport { <quorate::transport::grpc::GrpcTransport>::with_classifier(a0, a1) } }
     { fn call(a0: quorate::transport::grpc::GrpcTransport, a1: std::sync::Arc<dyn quorate::transport::LatencyRecorder>) -> quorate::transport::grpc::GrpcTransport { <quorate::transport::grpc::GrpcTransport>::with_latency(a0, a1) } }
     { fn call(a0: quorate::transport::grpc::GrpcTransport, a1: std::sync::Arc<dyn quorate::transport::grpc::CallHook>) -> quorate::transport::grpc::GrpcTransport { <quorate::transport::grpc::GrpcTransport>::hook(a0, a1) } }
     { fn call(a0: quorate::transport::grpc::GrpcTransport, a1: std::sync::Arc<dyn quorate::transport::grpc::Handshaker>) -> quorate::transport::grpc::GrpcTransport { <quorate::transport::grpc::GrpcTransport>::with_handshaker(a0, a1) } }
+    { fn call(a0: quorate::transport::grpc::GrpcTransport, a1: std::sync::Arc<dyn quorate::transport::grpc::Network>) -> quorate::transport::grpc::GrpcTransport { <quorate::transport::grpc::GrpcTransport>::with_network(a0, a1) } }
     { fn call(a0: quorate::transport::grpc::GrpcTransport, a1: std::sync::Arc<dyn quorate::transport::grpc::Resolver>) -> quorate::transport::grpc::GrpcTransport { <quorate::transport::grpc::GrpcTransport>::resolver(a0, a1) } }
     { fn call(a0: quorate::transport::grpc::GrpcTransport, a1: quorate::transport::grpc::auth::WallClock) -> quorate::transport::grpc::GrpcTransport { <quorate::transport::grpc::GrpcTransport>::wall_clock(a0, a1) } }
     { fn call(a0: quorate::transport::grpc::RelayOptions, a1: usize) -> quorate::transport::grpc::RelayOptions { <quorate::transport::grpc::RelayOptions>::message_bytes_max(a0, a1) } }
@@ -1100,7 +1179,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::actors::ReplicationFailure) { match it { quorate::actors::ReplicationFailure { replica: f0, error: f1, pause: f2, .. } => { let _: (&mut std::sync::Arc<quorate::store::ClaimedReplication>, &mut std::sync::Arc<dyn std::error::Error + Send + Sync>, &mut std::time::Duration) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::actors::ReplicationProgress) { match it { quorate::actors::ReplicationProgress { queued: f0, running: f1, copied: f2, failed: f3, cancelled: f4, last_failures: f5, .. } => { let _: (&mut std::collections::BTreeMap<quorate::rules::ids::NodeId, u64>, &mut usize, &mut u64, &mut u64, &mut u64, &mut Vec<quorate::actors::ReplicationFailure>) = (f0, f1, f2, f3, f4, f5); } } } }
     let _: usize = quorate::actors::SUBSCRIBERS_MAX;
-    { fn take(it: &mut quorate::actors::SharedState) { match it { quorate::actors::SharedState { consensus: f0, local: f1, voter: f2, settings: f3, ended: f4, recused: f5, penalties: f6, complaint: f7, settling: f8, reported: f9, behind: f10, reached: f11, .. } => { let _: (&mut tokio::sync::watch::Sender<Option<std::sync::Arc<quorate::rules::health::Consensus>>>, &mut tokio::sync::watch::Sender<quorate::actors::LocalView>, &mut tokio::sync::watch::Sender<Option<quorate::rules::ids::Voter>>, &mut tokio::sync::watch::Sender<quorate::rules::health::SettingsInForce>, &mut tokio::sync::watch::Sender<Option<quorate::rules::health::RegistrationProblem>>, &mut tokio::sync::watch::Sender<Option<quorate::rules::health::RecusalReason>>, &mut tokio::sync::watch::Sender<quorate::rules::election::Penalties>, &mut tokio::sync::watch::Sender<Option<String>>, &mut tokio::sync::watch::Sender<std::sync::Arc<std::collections::BTreeMap<quorate::rules::ids::NodeId, quorate::rules::failover::Progress>>>, &mut tokio::sync::watch::Sender<Option<quorate::rules::epoch::Reported>>, &mut tokio::sync::watch::Sender<Option<quorate::rules::epoch::StaleDatabase>>, &mut tokio::sync::watch::Sender<Option<quorate::rules::epoch::Epoch>>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11); } } } }
+    { fn take(it: &mut quorate::actors::SharedState) { match it { quorate::actors::SharedState { consensus: f0, local: f1, voter: f2, settings: f3, ended: f4, recused: f5, penalties: f6, complaint: f7, settling: f8, reported: f9, behind: f10, reached: f11, labels: f12, .. } => { let _: (&mut tokio::sync::watch::Sender<Option<std::sync::Arc<quorate::rules::health::Consensus>>>, &mut tokio::sync::watch::Sender<quorate::actors::LocalView>, &mut tokio::sync::watch::Sender<Option<quorate::rules::ids::Voter>>, &mut tokio::sync::watch::Sender<quorate::rules::health::SettingsInForce>, &mut tokio::sync::watch::Sender<Option<quorate::rules::health::RegistrationProblem>>, &mut tokio::sync::watch::Sender<Option<quorate::rules::health::RecusalReason>>, &mut tokio::sync::watch::Sender<quorate::rules::election::Penalties>, &mut tokio::sync::watch::Sender<Option<String>>, &mut tokio::sync::watch::Sender<std::sync::Arc<std::collections::BTreeMap<quorate::rules::ids::NodeId, quorate::rules::failover::Progress>>>, &mut tokio::sync::watch::Sender<Option<quorate::rules::epoch::Reported>>, &mut tokio::sync::watch::Sender<Option<quorate::rules::epoch::StaleDatabase>>, &mut tokio::sync::watch::Sender<Option<quorate::rules::epoch::Epoch>>, &mut tokio::sync::watch::Sender<quorate::rules::labels::ClusterLabels>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11, f12); } } } }
     { fn take(it: &mut quorate::actors::VirtualStorageElectorConfig) { match it { quorate::actors::VirtualStorageElectorConfig { store: f0, repositories: f1, name: f2, voter: f3, behind: f4, nodes: f5, primaries: f6, timeout: f7, lot: f8 } => { let _: (&mut std::sync::Arc<dyn quorate::store::ShardStore>, &mut std::sync::Arc<dyn quorate::store::ElectionStore>, &mut quorate::rules::ids::SupervisorName, &mut tokio::sync::watch::Receiver<Option<quorate::rules::ids::Voter>>, &mut quorate::actors::StaleDatabaseCell, &mut quorate::actors::ConfiguredNodes, &mut quorate::actors::VirtualStoragePrimaries, &mut std::time::Duration, &mut fn() -> u128) = (f0, f1, f2, f3, f4, f5, f6, f7, f8); } } } }
     { fn take(it: &mut quorate::actors::WatchedNode) { match it { quorate::actors::WatchedNode { node: f0, probe: f1, round: f2 } => { let _: (&mut quorate::rules::ids::NodeId, &mut quorate::actors::Relay<quorate::messages::health::ProbeNow>, &mut quorate::actors::Relay<quorate::messages::health::RunRound>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::config::DatabaseConfig) { match it { quorate::config::DatabaseConfig { url: f0, session_pooled: f1, migrate: f2, pool_size: f3 } => { let _: (&mut quorate::config::DatabaseUrl, &mut Option<quorate::config::DatabaseUrl>, &mut bool, &mut u32) = (f0, f1, f2, f3); } } } }
@@ -1130,6 +1209,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::fencing::MissingEpoch) { match it { quorate::fencing::MissingEpoch { missing: f0, primary: f1 } => { let _: (&mut &'static str, &mut quorate::rules::ids::Storage) = (f0, f1); } } } }
     { fn take(it: &mut quorate::fencing::Observed) { match it { quorate::fencing::Observed::Accepted { 0: f0 } => { let _: (&mut quorate::fencing::EpochRecord,) = (f0,); } quorate::fencing::Observed::Refused { 0: f0 } => { let _: (&mut quorate::fencing::FenceRefusal,) = (f0,); } } } }
     let _: &str = quorate::fencing::PRIMARY_KEY;
+    let _: &str = quorate::fencing::PRIMARY_LOG_KEY;
     let _: &str = quorate::fencing::REPOSITORY_KEY;
     { fn take(it: &mut quorate::fencing::Reached) { match it { quorate::fencing::Reached { epoch: f0, adoption_due: f1 } => { let _: (&mut quorate::rules::epoch::Epoch, &mut bool) = (f0, f1); } } } }
     { fn take(it: &mut quorate::messages::consensus::ConsensusChanged) { match it { quorate::messages::consensus::ConsensusChanged { 0: f0 } => { let _: (&mut std::sync::Arc<quorate::rules::health::Consensus>,) = (f0,); } } } }
@@ -1147,6 +1227,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::node::RemoveRequest) { match it { quorate::node::RemoveRequest { repository: f0, .. } => { let _: (&mut Option<quorate::node::Repository>,) = (f0,); } } } }
     { fn take(it: &mut quorate::node::Repository) { match it { quorate::node::Repository { virtual_storage: f0, path: f1, replica_path: f2, .. } => { let _: (&mut String, &mut String, &mut String) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::node::Source) { match it { quorate::node::Source { storage: f0, target: f1, tls: f2, .. } => { let _: (&mut String, &mut String, &mut bool) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate::node::StoredRepository) { match it { quorate::node::StoredRepository { id: f0, path: f1, .. } => { let _: (&mut quorate::rules::ids::RepositoryId, &mut String) = (f0, f1); } } } }
     { fn take(it: &mut quorate::replication::CancelReason) { match it { quorate::replication::CancelReason::NodeDown {  } => { let _: () = (); } quorate::replication::CancelReason::ClaimLost {  } => { let _: () = (); } quorate::replication::CancelReason::NotVoting {  } => { let _: () = (); } quorate::replication::CancelReason::BulkFailover {  } => { let _: () = (); } quorate::replication::CancelReason::NotRecorded {  } => { let _: () = (); } quorate::replication::CancelReason::Stopped {  } => { let _: () = (); } _ => {} } } }
     { fn take(it: &mut quorate::replication::CopyError) { match it { quorate::replication::CopyError::Refused { 0: f0 } => { let _: (&mut quorate::replication::CopyRefusal,) = (f0,); } quorate::replication::CopyError::Failed { 0: f0 } => { let _: (&mut quorate::Error,) = (f0,); } _ => {} } } }
     { fn take(it: &mut quorate::replication::CopyRefusal) { match it { quorate::replication::CopyRefusal::IsPrimary { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::replication::CopyRefusal::NoSuchGeneration { copied: f0, latest: f1 } => { let _: (&mut quorate::rules::epoch::Generation, &mut quorate::rules::epoch::Generation) = (f0, f1); } _ => {} } } }
@@ -1154,7 +1235,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::replication::RemovalError) { match it { quorate::replication::RemovalError::Refused { 0: f0 } => { let _: (&mut quorate::replication::RemovalRefusal,) = (f0,); } quorate::replication::RemovalError::NodeFailed { storage: f0, source: f1 } => { let _: (&mut quorate::rules::ids::Storage, &mut quorate::actors::TransferError) = (f0, f1); } quorate::replication::RemovalError::Failed { 0: f0 } => { let _: (&mut quorate::Error,) = (f0,); } _ => {} } } }
     { fn take(it: &mut quorate::replication::RemovalRefusal) { match it { quorate::replication::RemovalRefusal::IsPrimary { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::replication::RemovalRefusal::ShouldExist { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::replication::RemovalRefusal::LastUpToDate { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::replication::RemovalRefusal::OtherMarked { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::replication::RemovalRefusal::NodeDown { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::replication::RemovalRefusal::NotConfigured { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::replication::RemovalRefusal::NoNodeProtocol { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::replication::RemovalRefusal::NoReplication { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } _ => {} } } }
     { fn take(it: &mut quorate::replication::RemovalScope) { match it { quorate::replication::RemovalScope::DataAndRecord {  } => { let _: () = (); } quorate::replication::RemovalScope::RecordOnly {  } => { let _: () = (); } } } }
-    { fn take<C>(it: &mut quorate::replication::Replication<C>) { match it { quorate::replication::Replication { cluster: f0, repository: f1, virtual_storage: f2, relative_path: f3, replica_path: f4, generation: f5, fence: f6, source: f7, target: f8, attempt: f9, .. } => { let _: (&mut quorate::rules::ids::ClusterId, &mut quorate::rules::ids::RepositoryId, &mut quorate::rules::ids::VirtualStorage, &mut quorate::rules::ids::RelativePath, &mut Option<String>, &mut quorate::rules::epoch::Generation, &mut Option<quorate::rules::election::Fence>, &mut quorate::actors::NodeHandle<C>, &mut quorate::actors::NodeHandle<C>, &mut u32) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9); } } } }
+    { fn take<C>(it: &mut quorate::replication::Replication<C>) { match it { quorate::replication::Replication { cluster: f0, repository: f1, virtual_storage: f2, relative_path: f3, replica_path: f4, generation: f5, primary_log: f6, fence: f7, source: f8, active_primary: f9, target: f10, attempt: f11, .. } => { let _: (&mut quorate::rules::ids::ClusterId, &mut quorate::rules::ids::RepositoryId, &mut quorate::rules::ids::VirtualStorage, &mut quorate::rules::ids::RelativePath, &mut Option<String>, &mut quorate::rules::epoch::Generation, &mut Option<quorate::rules::ids::EpochLogId>, &mut Option<quorate::rules::election::Fence>, &mut quorate::actors::NodeHandle<C>, &mut Option<quorate::actors::NodeHandle<C>>, &mut quorate::actors::NodeHandle<C>, &mut u32) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11); } } } }
     { fn take(it: &mut quorate::replication::ReplicationOptions) { match it { quorate::replication::ReplicationOptions { transfers: f0, per_node: f1, deadline: f2, first_pause: f3, longest_pause: f4, full_scan: f5, .. } => { let _: (&mut u32, &mut u32, &mut std::time::Duration, &mut std::time::Duration, &mut std::time::Duration, &mut std::time::Duration) = (f0, f1, f2, f3, f4, f5); } } } }
     { fn take(it: &mut quorate::transport::AddressParts) { match it { quorate::transport::AddressParts::Unix { path: f0 } => { let _: (&mut std::path::PathBuf,) = (f0,); } quorate::transport::AddressParts::Tcp { host: f0, port: f1 } => { let _: (&mut String, &mut u16) = (f0, f1); } quorate::transport::AddressParts::Tls { host: f0, port: f1 } => { let _: (&mut String, &mut u16) = (f0, f1); } quorate::transport::AddressParts::Dns { host: f0, port: f1 } => { let _: (&mut String, &mut u16) = (f0, f1); } } } }
     let _: u16 = quorate::transport::DNS_PORT;
@@ -1250,26 +1331,35 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::rules::inspection::ChangeSummary) { match it { quorate::rules::inspection::ChangeSummary { virtual_storage: f0, previous: f1, current: f2, why: f3, supervisors: f4, repositories: f5, relative_path: f6, first: f7, last: f8, epoch: f9 } => { let _: (&mut Option<quorate::rules::ids::VirtualStorage>, &mut Option<quorate::rules::ids::Storage>, &mut std::collections::BTreeSet<quorate::rules::ids::Storage>, &mut Option<String>, &mut std::collections::BTreeSet<quorate::rules::ids::SupervisorName>, &mut u64, &mut Option<quorate::rules::ids::RelativePath>, &mut quorate::rules::time::Age, &mut quorate::rules::time::Age, &mut quorate::rules::epoch::Epoch) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9); } } } }
     { fn take(it: &mut quorate::rules::inspection::Forecast) { match it { quorate::rules::inspection::Forecast { primaries: f0, unavailable: f1, moves: f2, .. } => { let _: (&mut u64, &mut u64, &mut std::collections::BTreeMap<quorate::rules::ids::Storage, u64>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::rules::inspection::Placement) { match it { quorate::rules::inspection::Placement { virtual_storage: f0, primary: f1, replicas: f2, up_to_date: f3, repositories: f4 } => { let _: (&mut quorate::rules::ids::VirtualStorage, &mut Option<quorate::rules::ids::Storage>, &mut u32, &mut std::collections::BTreeSet<quorate::rules::ids::Storage>, &mut u64) = (f0, f1, f2, f3, f4); } } } }
+    { fn take(it: &mut quorate::rules::inspection::RepositoryGroup) { match it { quorate::rules::inspection::RepositoryGroup { state: f0, repositories: f1, .. } => { let _: (&mut quorate::rules::inspection::RepositoryState, &mut Vec<quorate::rules::ids::RepositoryId>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::rules::inspection::RepositoryState) { match it { quorate::rules::inspection::RepositoryState { virtual_storage: f0, primary: f1, up_to_date: f2, others: f3, .. } => { let _: (&mut quorate::rules::ids::VirtualStorage, &mut Option<quorate::rules::ids::Storage>, &mut std::collections::BTreeSet<quorate::rules::ids::Storage>, &mut std::collections::BTreeSet<quorate::rules::ids::Storage>) = (f0, f1, f2, f3); } } } }
+    { fn take(it: &mut quorate::rules::labels::ClusterLabels) { match it { quorate::rules::labels::ClusterLabels { name: f0, preferred_zone: f1, zones: f2, .. } => { let _: (&mut Option<quorate::rules::ids::ClusterName>, &mut Option<quorate::rules::ids::Zone>, &mut std::collections::BTreeMap<quorate::rules::ids::NodeId, quorate::rules::ids::Zone>) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate::rules::labels::LabelChange) { match it { quorate::rules::labels::LabelChange::Name { 0: f0 } => { let _: (&mut Option<quorate::rules::ids::ClusterName>,) = (f0,); } quorate::rules::labels::LabelChange::PreferredZone { 0: f0 } => { let _: (&mut Option<quorate::rules::ids::Zone>,) = (f0,); } quorate::rules::labels::LabelChange::Zone { 0: f0, 1: f1 } => { let _: (&mut quorate::rules::ids::NodeId, &mut Option<quorate::rules::ids::Zone>) = (f0, f1); } _ => {} } } }
     { fn take(it: &mut quorate::rules::settings::Profile) { match it { quorate::rules::settings::Profile::Default {  } => { let _: () = (); } quorate::rules::settings::Profile::Lan {  } => { let _: () = (); } quorate::rules::settings::Profile::Praefect {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate::rules::settings::Settings) { match it { quorate::rules::settings::Settings { profile: f0, policy: f1, expected_supervisors: f2, voter_ttl: f3, vote_ttl: f4, decision_ttl: f5, without_candidate: f6, praefect_notifications: f7 } => { let _: (&mut quorate::rules::settings::Profile, &mut quorate::rules::health::QuorumPolicy, &mut Option<u32>, &mut std::time::Duration, &mut std::time::Duration, &mut std::time::Duration, &mut quorate::rules::settings::WithoutCandidate, &mut bool) = (f0, f1, f2, f3, f4, f5, f6, f7); } } } }
     { fn take(it: &mut quorate::rules::settings::WithoutCandidate) { match it { quorate::rules::settings::WithoutCandidate::Keep {  } => { let _: () = (); } quorate::rules::settings::WithoutCandidate::Demote {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate::rules::time::Age) { match it { quorate::rules::time::Age { 0: f0 } => { let _: (&mut i64,) = (f0,); } } } }
     { fn take(it: &mut quorate::rules::time::DatabaseTime) { match it { quorate::rules::time::DatabaseTime { 0: f0 } => { let _: (&mut i64,) = (f0,); } } } }
     { fn take(it: &mut quorate::store::Acknowledged) { match it { quorate::store::Acknowledged { generation: f0, outdated: f1, .. } => { let _: (&mut quorate::rules::epoch::Generation, &mut Option<quorate::rules::epoch::Generation>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::store::AddedRepository) { match it { quorate::store::AddedRepository::Created { repository: f0, epoch: f1 } => { let _: (&mut quorate::rules::ids::RepositoryId, &mut Option<quorate::rules::epoch::Epoch>) = (f0, f1); } quorate::store::AddedRepository::Known { repository: f0, replicas: f1 } => { let _: (&mut quorate::rules::ids::RepositoryId, &mut std::collections::BTreeSet<quorate::rules::ids::Storage>) = (f0, f1); } _ => {} } } }
     { fn take(it: &mut quorate::store::AppliedWrite) { match it { quorate::store::AppliedWrite { repository: f0, fence: f1, applied: f2, copies: f3, .. } => { let _: (&mut quorate::rules::ids::RepositoryId, &mut quorate::rules::election::Fence, &mut std::collections::BTreeSet<quorate::rules::ids::Storage>, &mut quorate::store::Copies) = (f0, f1, f2, f3); } } } }
     let _: std::time::Duration = quorate::store::COMPARISON_LIMIT;
     let _: std::time::Duration = quorate::store::COUNT_LIMIT;
     { fn take(it: &mut quorate::store::CasOutcome) { match it { quorate::store::CasOutcome::Won { epoch: f0 } => { let _: (&mut quorate::rules::epoch::Epoch,) = (f0,); } quorate::store::CasOutcome::Lost {  } => { let _: () = (); } quorate::store::CasOutcome::EraChanged {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate::store::Change) { match it { quorate::store::Change { kind: f0, scope: f1 } => { let _: (&mut quorate::store::ChangeKind, &mut quorate::store::Scope) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::ChangeKind) { match it { quorate::store::ChangeKind::Votes {  } => { let _: () = (); } quorate::store::ChangeKind::Primaries {  } => { let _: () = (); } quorate::store::ChangeKind::Replicas {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate::store::ChangedRepositories) { match it { quorate::store::ChangedRepositories { position: f0, repositories: f1, .. } => { let _: (&mut quorate::store::FeedPosition, &mut Option<std::collections::BTreeSet<quorate::rules::ids::RepositoryId>>) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::ClaimedReplication) { match it { quorate::store::ClaimedReplication { id: f0, repository: f1, virtual_storage: f2, relative_path: f3, replica_path: f4, target: f5, source: f6, generation: f7, fence: f8, attempt: f9 } => { let _: (&mut quorate::store::ReplicationId, &mut quorate::rules::ids::RepositoryId, &mut quorate::rules::ids::VirtualStorage, &mut quorate::rules::ids::RelativePath, &mut Option<String>, &mut quorate::rules::ids::Storage, &mut quorate::rules::ids::Storage, &mut quorate::rules::epoch::Generation, &mut Option<quorate::rules::election::Fence>, &mut u32) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9); } } } }
     { fn take(it: &mut quorate::store::ClusterDetails) { match it { quorate::store::ClusterDetails { supervisors: f0, storages: f1 } => { let _: (&mut Vec<quorate::store::SupervisorDetails>, &mut std::collections::BTreeMap<quorate::rules::ids::NodeId, quorate::rules::election::StorageAttributes>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::store::ClusterEvent) { match it { quorate::store::ClusterEvent { id: f0, age: f1, what: f2, .. } => { let _: (&mut i64, &mut quorate::rules::time::Age, &mut quorate::store::EventKind) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::store::Copies) { match it { quorate::store::Copies::AtLeast { 0: f0 } => { let _: (&mut u32,) = (f0,); } quorate::store::Copies::MajorityOf { 0: f0 } => { let _: (&mut u32,) = (f0,); } _ => {} } } }
     { fn take(it: &mut quorate::store::Created) { match it { quorate::store::Created { repository: f0, epoch: f1 } => { let _: (&mut quorate::rules::ids::RepositoryId, &mut Option<quorate::rules::epoch::Epoch>) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::Current) { match it { quorate::store::Current { epoch: f0, primary: f1 } => { let _: (&mut Option<quorate::rules::epoch::Epoch>, &mut Option<quorate::rules::ids::Storage>) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::Deleted) { match it { quorate::store::Deleted { replica_path: f0, storages: f1 } => { let _: (&mut Option<String>, &mut Vec<quorate::rules::ids::Storage>) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::ElectionSnapshot) { match it { quorate::store::ElectionSnapshot { facts: f0, settings: f1 } => { let _: (&mut quorate::rules::election::ElectionFacts, &mut quorate::store::StoredSettings) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::EpochLogChange) { match it { quorate::store::EpochLogChange { node: f0, seen: f1, log: f2 } => { let _: (&mut quorate::rules::ids::NodeId, &mut Option<quorate::rules::epoch::EpochLog>, &mut quorate::rules::epoch::EpochLog) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate::store::EventKind) { match it { quorate::store::EventKind::Node { node: f0, is_healthy: f1 } => { let _: (&mut quorate::rules::ids::NodeId, &mut bool) = (f0, f1); } quorate::store::EventKind::Paused { until: f0, actor: f1, reason: f2 } => { let _: (&mut quorate::rules::time::DatabaseTime, &mut String, &mut String) = (f0, f1, f2); } quorate::store::EventKind::PauseEnded {  } => { let _: () = (); } _ => {} } } }
+    { fn take(it: &mut quorate::store::EventPage) { match it { quorate::store::EventPage { events: f0, next: f1, .. } => { let _: (&mut Vec<quorate::store::ClusterEvent>, &mut i64) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::Expected) { match it { quorate::store::Expected { epoch: f0, era: f1, facts_version: f2, at: f3 } => { let _: (&mut Option<quorate::rules::epoch::Epoch>, &mut quorate::rules::epoch::Era, &mut quorate::rules::epoch::FactsVersion, &mut quorate::rules::time::DatabaseTime) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate::store::FailoverBatch) { match it { quorate::store::FailoverBatch { decision: f0, node: f1, era: f2, at: f3, proposer: f4, why: f5, evidence: f6, repositories: f7 } => { let _: (&mut quorate::rules::ids::DecisionId, &mut quorate::rules::ids::NodeId, &mut quorate::rules::epoch::Era, &mut quorate::rules::time::DatabaseTime, &mut quorate::rules::ids::Voter, &mut String, &mut String, &mut Vec<quorate::rules::failover::FailoverChange>) = (f0, f1, f2, f3, f4, f5, f6, f7); } } } }
     { fn take(it: &mut quorate::store::FailoverOutcome) { match it { quorate::store::FailoverOutcome::Done { 0: f0 } => { let _: (&mut std::collections::BTreeMap<quorate::rules::ids::RepositoryId, quorate::rules::epoch::Epoch>,) = (f0,); } quorate::store::FailoverOutcome::Busy {  } => { let _: () = (); } quorate::store::FailoverOutcome::EraChanged {  } => { let _: () = (); } } } }
@@ -1286,6 +1376,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::store::NewOperation) { match it { quorate::store::NewOperation { id: f0, actor: f1, supervisor: f2, request: f3, reason: f4 } => { let _: (&mut String, &mut String, &mut quorate::rules::ids::SupervisorName, &mut String, &mut String) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate::store::NewRepository) { match it { quorate::store::NewRepository { virtual_storage: f0, relative_path: f1, replica_path: f2, id: f3, replicas: f4, primary: f5, assignments: f6 } => { let _: (&mut quorate::rules::ids::VirtualStorage, &mut quorate::rules::ids::RelativePath, &mut Option<String>, &mut Option<quorate::rules::ids::RepositoryId>, &mut Vec<quorate::rules::ids::Storage>, &mut Option<quorate::rules::ids::Storage>, &mut Vec<quorate::rules::ids::Storage>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
     { fn take(it: &mut quorate::store::Operation) { match it { quorate::store::Operation { id: f0, actor: f1, supervisor: f2, request: f3, reason: f4, age: f5, result: f6 } => { let _: (&mut String, &mut String, &mut String, &mut String, &mut String, &mut quorate::rules::time::Age, &mut Option<String>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
+    { fn take(it: &mut quorate::store::OperationSearch) { match it { quorate::store::OperationSearch { within: f0, records: f1, limit: f2, .. } => { let _: (&mut std::time::Duration, &mut bool, &mut u32) = (f0, f1, f2); } } } }
     { fn take<T>(it: &mut quorate::store::Outcome<T>) { match it { quorate::store::Outcome::Done { 0: f0 } => { let _: (&mut T,) = (f0,); } quorate::store::Outcome::NotFound {  } => { let _: () = (); } quorate::store::Outcome::Stale { 0: f0 } => { let _: (&mut quorate::store::Current,) = (f0,); } quorate::store::Outcome::EraChanged {  } => { let _: () = (); } quorate::store::Outcome::Refused { 0: f0 } => { let _: (&mut quorate::store::Refused,) = (f0,); } } } }
     { fn take(it: &mut quorate::store::Polled) { match it { quorate::store::Polled { position: f0, changes: f1 } => { let _: (&mut quorate::store::FeedPosition, &mut Vec<quorate::store::Change>) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::PrimaryChange) { match it { quorate::store::PrimaryChange { epoch: f0, previous: f1, current: f2, age: f3, why: f4, supervisor: f5, evidence: f6 } => { let _: (&mut quorate::rules::epoch::Epoch, &mut Option<quorate::rules::ids::Storage>, &mut Option<quorate::rules::ids::Storage>, &mut quorate::rules::time::Age, &mut Option<String>, &mut Option<quorate::rules::ids::SupervisorName>, &mut Option<String>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
@@ -1302,20 +1393,22 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::store::ReplicationsFound) { match it { quorate::store::ReplicationsFound { queued: f0, next: f1 } => { let _: (&mut u64, &mut Option<quorate::rules::ids::RepositoryId>) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::RepositoriesCount) { match it { quorate::store::RepositoriesCount { virtual_storage: f0, primary: f1, repositories: f2, unavailable: f3 } => { let _: (&mut quorate::rules::ids::VirtualStorage, &mut Option<quorate::rules::ids::Storage>, &mut u64, &mut u64) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate::store::RepositoryPage) { match it { quorate::store::RepositoryPage { repositories: f0, next: f1 } => { let _: (&mut Vec<quorate::store::ListedRepository>, &mut Option<quorate::rules::ids::RepositoryId>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::store::RepositorySearch) { match it { quorate::store::RepositorySearch { virtual_storage: f0, pattern: f1, among: f2, after: f3, limit: f4, .. } => { let _: (&mut quorate::rules::ids::VirtualStorage, &mut Option<String>, &mut Option<std::collections::BTreeSet<quorate::rules::ids::RepositoryId>>, &mut Option<quorate::rules::ids::RelativePath>, &mut u32) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate::store::ShardExpected) { match it { quorate::store::ShardExpected { epoch: f0, era: f1, at: f2 } => { let _: (&mut Option<quorate::rules::epoch::Epoch>, &mut quorate::rules::epoch::Era, &mut quorate::rules::time::DatabaseTime) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::store::ShardProposal) { match it { quorate::store::ShardProposal { decision: f0, virtual_storage: f1, expected: f2, from: f3, to: f4, proposer: f5, why: f6, evidence: f7 } => { let _: (&mut quorate::rules::ids::DecisionId, &mut quorate::rules::ids::VirtualStorage, &mut quorate::store::ShardExpected, &mut Option<quorate::rules::ids::Storage>, &mut Option<quorate::rules::ids::Storage>, &mut quorate::rules::ids::Voter, &mut String, &mut String) = (f0, f1, f2, f3, f4, f5, f6, f7); } } } }
     { fn take(it: &mut quorate::store::ShardSnapshot) { match it { quorate::store::ShardSnapshot { facts: f0, settings: f1 } => { let _: (&mut quorate::rules::election::ShardFacts, &mut quorate::store::StoredSettings) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::StorageChange) { match it { quorate::store::StorageChange { priority: f0, draining: f1 } => { let _: (&mut Option<i32>, &mut Option<bool>) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::StoreErrorKind) { match it { quorate::store::StoreErrorKind::InvalidUrl { 0: f0 } => { let _: (&mut String,) = (f0,); } quorate::store::StoreErrorKind::Unreachable {  } => { let _: () = (); } quorate::store::StoreErrorKind::Authentication {  } => { let _: () = (); } quorate::store::StoreErrorKind::DatabaseMissing {  } => { let _: () = (); } quorate::store::StoreErrorKind::TooOld { found: f0, needed: f1 } => { let _: (&mut String, &mut String) = (f0, f1); } quorate::store::StoreErrorKind::NotMigrated { 0: f0 } => { let _: (&mut Vec<String>,) = (f0,); } quorate::store::StoreErrorKind::NewerSchema { 0: f0 } => { let _: (&mut Vec<String>,) = (f0,); } quorate::store::StoreErrorKind::SchemaDiffers { 0: f0 } => { let _: (&mut Vec<String>,) = (f0,); } quorate::store::StoreErrorKind::ReadOnly {  } => { let _: () = (); } quorate::store::StoreErrorKind::Locked {  } => { let _: () = (); } quorate::store::StoreErrorKind::Timeout {  } => { let _: () = (); } quorate::store::StoreErrorKind::ConnectionLost {  } => { let _: () = (); } quorate::store::StoreErrorKind::BadRow { 0: f0 } => { let _: (&mut String,) = (f0,); } quorate::store::StoreErrorKind::Other {  } => { let _: () = (); } } } }
-    { fn take(it: &mut quorate::store::StoreOp) { match it { quorate::store::StoreOp::Connect {  } => { let _: () = (); } quorate::store::StoreOp::Migrate {  } => { let _: () = (); } quorate::store::StoreOp::SettingsSeed {  } => { let _: () = (); } quorate::store::StoreOp::SettingsUpdate {  } => { let _: () = (); } quorate::store::StoreOp::SupervisorRegister {  } => { let _: () = (); } quorate::store::StoreOp::SupervisorHeartbeat {  } => { let _: () = (); } quorate::store::StoreOp::SupervisorRemove {  } => { let _: () = (); } quorate::store::StoreOp::SupervisorRecuse {  } => { let _: () = (); } quorate::store::StoreOp::PenaltyRaise {  } => { let _: () = (); } quorate::store::StoreOp::PenaltyLift {  } => { let _: () = (); } quorate::store::StoreOp::NodesWatch {  } => { let _: () = (); } quorate::store::StoreOp::VotesWrite {  } => { let _: () = (); } quorate::store::StoreOp::EpochsGiven {  } => { let _: () = (); } quorate::store::StoreOp::EraRaise {  } => { let _: () = (); } quorate::store::StoreOp::SuspicionTell {  } => { let _: () = (); } quorate::store::StoreOp::HealthFacts {  } => { let _: () = (); } quorate::store::StoreOp::ElectionFacts {  } => { let _: () = (); } quorate::store::StoreOp::PrimaryCas {  } => { let _: () = (); } quorate::store::StoreOp::PrimaryHistory {  } => { let _: () = (); } quorate::store::StoreOp::SettleFacts {  } => { let _: () = (); } quorate::store::StoreOp::SettleCas {  } => { let _: () = (); } quorate::store::StoreOp::ShardFacts {  } => { let _: () = (); } quorate::store::StoreOp::ShardCas {  } => { let _: () = (); } quorate::store::StoreOp::ShardHistory {  } => { let _: () = (); } quorate::store::StoreOp::RepositoryCreate {  } => { let _: () = (); } quorate::store::StoreOp::RepositoryDelete {  } => { let _: () = (); } quorate::store::StoreOp::RepositoryRename {  } => { let _: () = (); } quorate::store::StoreOp::GenerationIncrement {  } => { let _: () = (); } quorate::store::StoreOp::GenerationSet {  } => { let _: () = (); } quorate::store::StoreOp::ReplicaMark {  } => { let _: () = (); } quorate::store::StoreOp::ReplicaDelete {  } => { let _: () = (); } quorate::store::StoreOp::AuthoritativeSet {  } => { let _: () = (); } quorate::store::StoreOp::AssignmentsReplace {  } => { let _: () = (); } quorate::store::StoreOp::StorageUpdate {  } => { let _: () = (); } quorate::store::StoreOp::RepositoriesCount {  } => { let _: () = (); } quorate::store::StoreOp::UpToDate {  } => { let _: () = (); } quorate::store::StoreOp::ChangesListen {  } => { let _: () = (); } quorate::store::StoreOp::ChangesSince {  } => { let _: () = (); } quorate::store::StoreOp::VoteReasonsWrite {  } => { let _: () = (); } quorate::store::StoreOp::ClusterDetails {  } => { let _: () = (); } quorate::store::StoreOp::Placements {  } => { let _: () = (); } quorate::store::StoreOp::RecentChanges {  } => { let _: () = (); } quorate::store::StoreOp::VacuumBlocker {  } => { let _: () = (); } quorate::store::StoreOp::PrimaryChanges {  } => { let _: () = (); } quorate::store::StoreOp::FailoverPause {  } => { let _: () = (); } quorate::store::StoreOp::PrimariesMove {  } => { let _: () = (); } quorate::store::StoreOp::StoragesRecorded {  } => { let _: () = (); } quorate::store::StoreOp::RepositoriesPage {  } => { let _: () = (); } quorate::store::StoreOp::EpochLogs {  } => { let _: () = (); } quorate::store::StoreOp::EpochLogsRecord {  } => { let _: () = (); } quorate::store::StoreOp::ReplicasLose {  } => { let _: () = (); } quorate::store::StoreOp::RepositoriesListed {  } => { let _: () = (); } quorate::store::StoreOp::ForgottenRecord {  } => { let _: () = (); } quorate::store::StoreOp::EraCompared {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationsFind {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationsClaim {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationsRenew {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationEnd {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationsCount {  } => { let _: () = (); } quorate::store::StoreOp::OperationBegin {  } => { let _: () = (); } quorate::store::StoreOp::OperationEnd {  } => { let _: () = (); } quorate::store::StoreOp::Operations {  } => { let _: () = (); } quorate::store::StoreOp::PauseSet {  } => { let _: () = (); } quorate::store::StoreOp::DrainFor {  } => { let _: () = (); } quorate::store::StoreOp::AdmitFirstRelease {  } => { let _: () = (); } quorate::store::StoreOp::PraefectRestore {  } => { let _: () = (); } quorate::store::StoreOp::Maintenance {  } => { let _: () = (); } quorate::store::StoreOp::WritesAcknowledge {  } => { let _: () = (); } quorate::store::StoreOp::CopyRecord {  } => { let _: () = (); } _ => {} } } }
+    { fn take(it: &mut quorate::store::StoreOp) { match it { quorate::store::StoreOp::Connect {  } => { let _: () = (); } quorate::store::StoreOp::Migrate {  } => { let _: () = (); } quorate::store::StoreOp::SettingsSeed {  } => { let _: () = (); } quorate::store::StoreOp::SettingsUpdate {  } => { let _: () = (); } quorate::store::StoreOp::SupervisorRegister {  } => { let _: () = (); } quorate::store::StoreOp::SupervisorHeartbeat {  } => { let _: () = (); } quorate::store::StoreOp::SupervisorRemove {  } => { let _: () = (); } quorate::store::StoreOp::SupervisorRecuse {  } => { let _: () = (); } quorate::store::StoreOp::PenaltyRaise {  } => { let _: () = (); } quorate::store::StoreOp::PenaltyLift {  } => { let _: () = (); } quorate::store::StoreOp::NodesWatch {  } => { let _: () = (); } quorate::store::StoreOp::VotesWrite {  } => { let _: () = (); } quorate::store::StoreOp::EpochsGiven {  } => { let _: () = (); } quorate::store::StoreOp::EraRaise {  } => { let _: () = (); } quorate::store::StoreOp::SuspicionTell {  } => { let _: () = (); } quorate::store::StoreOp::HealthFacts {  } => { let _: () = (); } quorate::store::StoreOp::ElectionFacts {  } => { let _: () = (); } quorate::store::StoreOp::PrimaryCas {  } => { let _: () = (); } quorate::store::StoreOp::PrimaryHistory {  } => { let _: () = (); } quorate::store::StoreOp::SettleFacts {  } => { let _: () = (); } quorate::store::StoreOp::SettleCas {  } => { let _: () = (); } quorate::store::StoreOp::ShardFacts {  } => { let _: () = (); } quorate::store::StoreOp::ShardCas {  } => { let _: () = (); } quorate::store::StoreOp::ShardHistory {  } => { let _: () = (); } quorate::store::StoreOp::RepositoryCreate {  } => { let _: () = (); } quorate::store::StoreOp::RepositoryDelete {  } => { let _: () = (); } quorate::store::StoreOp::RepositoryRename {  } => { let _: () = (); } quorate::store::StoreOp::GenerationIncrement {  } => { let _: () = (); } quorate::store::StoreOp::GenerationSet {  } => { let _: () = (); } quorate::store::StoreOp::ReplicaMark {  } => { let _: () = (); } quorate::store::StoreOp::ReplicaDelete {  } => { let _: () = (); } quorate::store::StoreOp::AuthoritativeSet {  } => { let _: () = (); } quorate::store::StoreOp::AssignmentsReplace {  } => { let _: () = (); } quorate::store::StoreOp::StorageUpdate {  } => { let _: () = (); } quorate::store::StoreOp::RepositoriesCount {  } => { let _: () = (); } quorate::store::StoreOp::UpToDate {  } => { let _: () = (); } quorate::store::StoreOp::ChangesListen {  } => { let _: () = (); } quorate::store::StoreOp::ChangesSince {  } => { let _: () = (); } quorate::store::StoreOp::VoteReasonsWrite {  } => { let _: () = (); } quorate::store::StoreOp::ClusterDetails {  } => { let _: () = (); } quorate::store::StoreOp::Placements {  } => { let _: () = (); } quorate::store::StoreOp::RecentChanges {  } => { let _: () = (); } quorate::store::StoreOp::VacuumBlocker {  } => { let _: () = (); } quorate::store::StoreOp::PrimaryChanges {  } => { let _: () = (); } quorate::store::StoreOp::FailoverPause {  } => { let _: () = (); } quorate::store::StoreOp::PrimariesMove {  } => { let _: () = (); } quorate::store::StoreOp::StoragesRecorded {  } => { let _: () = (); } quorate::store::StoreOp::RepositoriesPage {  } => { let _: () = (); } quorate::store::StoreOp::EpochLogs {  } => { let _: () = (); } quorate::store::StoreOp::EpochLogsRecord {  } => { let _: () = (); } quorate::store::StoreOp::ReplicasLose {  } => { let _: () = (); } quorate::store::StoreOp::RepositoriesListed {  } => { let _: () = (); } quorate::store::StoreOp::ForgottenRecord {  } => { let _: () = (); } quorate::store::StoreOp::EraCompared {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationsFind {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationsClaim {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationsRenew {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationEnd {  } => { let _: () = (); } quorate::store::StoreOp::ReplicationsCount {  } => { let _: () = (); } quorate::store::StoreOp::OperationBegin {  } => { let _: () = (); } quorate::store::StoreOp::OperationEnd {  } => { let _: () = (); } quorate::store::StoreOp::Operations {  } => { let _: () = (); } quorate::store::StoreOp::PauseSet {  } => { let _: () = (); } quorate::store::StoreOp::DrainFor {  } => { let _: () = (); } quorate::store::StoreOp::AdmitFirstRelease {  } => { let _: () = (); } quorate::store::StoreOp::PraefectRestore {  } => { let _: () = (); } quorate::store::StoreOp::Maintenance {  } => { let _: () = (); } quorate::store::StoreOp::WritesAcknowledge {  } => { let _: () = (); } quorate::store::StoreOp::CopyRecord {  } => { let _: () = (); } quorate::store::StoreOp::Labels {  } => { let _: () = (); } quorate::store::StoreOp::Events {  } => { let _: () = (); } quorate::store::StoreOp::RepositoriesAdd {  } => { let _: () = (); } quorate::store::StoreOp::RepositoryStates {  } => { let _: () = (); } quorate::store::StoreOp::RepositoriesSearch {  } => { let _: () = (); } _ => {} } } }
     { fn take(it: &mut quorate::store::StoredSettings) { match it { quorate::store::StoredSettings { cluster: f0, revision: f1, settings: f2 } => { let _: (&mut quorate::rules::ids::ClusterId, &mut quorate::rules::epoch::Revision, &mut quorate::rules::settings::Settings) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::store::SupervisorDetails) { match it { quorate::store::SupervisorDetails { name: f0, incarnation: f1, version: f2, address: f3, recused: f4, reasons: f5 } => { let _: (&mut quorate::rules::ids::SupervisorName, &mut quorate::rules::ids::Incarnation, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut std::collections::BTreeMap<quorate::rules::ids::NodeId, String>) = (f0, f1, f2, f3, f4, f5); } } } }
     { fn take(it: &mut quorate::store::UpToDate) { match it { quorate::store::UpToDate { repository: f0, virtual_storage: f1, relative_path: f2, replica_path: f3, storages: f4 } => { let _: (&mut quorate::rules::ids::RepositoryId, &mut quorate::rules::ids::VirtualStorage, &mut quorate::rules::ids::RelativePath, &mut Option<String>, &mut std::sync::Arc<std::collections::BTreeSet<quorate::rules::ids::Storage>>) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate::store::VacuumBlocker) { match it { quorate::store::VacuumBlocker { description: f0, open_for: f1, transactions: f2 } => { let _: (&mut String, &mut Option<std::time::Duration>, &mut u64) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::store::VoteBatch) { match it { quorate::store::VoteBatch { number: f0, votes: f1 } => { let _: (&mut i64, &mut Vec<(quorate::rules::ids::NodeId, quorate::rules::health::Opinion)>) = (f0, f1); } } } }
     { fn take(it: &mut quorate::store::VotesWritten) { match it { quorate::store::VotesWritten::Written { changed: f0 } => { let _: (&mut u32,) = (f0,); } quorate::store::VotesWritten::NotMine {  } => { let _: () = (); } } } }
-    { fn take(it: &mut quorate::store::WriteResult) { match it { quorate::store::WriteResult::Acknowledged { 0: f0 } => { let _: (&mut quorate::store::Acknowledged,) = (f0,); } quorate::store::WriteResult::TooFewCopies { copies: f0, needed: f1 } => { let _: (&mut u32, &mut u32) = (f0, f1); } _ => {} } } }
+    { fn take(it: &mut quorate::store::WriteResult) { match it { quorate::store::WriteResult::Acknowledged { 0: f0 } => { let _: (&mut quorate::store::Acknowledged,) = (f0,); } quorate::store::WriteResult::TooFewCopies { copies: f0, needed: f1 } => { let _: (&mut u32, &mut u32) = (f0, f1); } quorate::store::WriteResult::Locked {  } => { let _: () = (); } _ => {} } } }
     { fn take(it: &mut quorate::store::memory::Activity) { match it { quorate::store::memory::Activity { calls: f0, rows: f1 } => { let _: (&mut u64, &mut u64) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::store::memory::Passing) { match it { quorate::store::memory::Passing::Call {  } => { let _: () = (); } quorate::store::memory::Passing::Answer {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate::store::memory::StoredVote) { match it { quorate::store::memory::StoredVote { supervisor: f0, node: f1, opinion: f2, incarnation: f3, number: f4, contact_age: f5, seen_age: f6 } => { let _: (&mut quorate::rules::ids::SupervisorName, &mut quorate::rules::ids::NodeId, &mut Option<quorate::rules::health::Opinion>, &mut Option<quorate::rules::ids::Incarnation>, &mut i64, &mut Option<quorate::rules::time::Age>, &mut Option<quorate::rules::time::Age>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
     { fn take(it: &mut quorate::store::postgres::PostgresOptions) { match it { quorate::store::postgres::PostgresOptions { pool_size: f0, connect_timeout: f1, statement_timeout: f2, count_timeout: f3, lock_timeout: f4, migrate: f5, listen: f6 } => { let _: (&mut usize, &mut std::time::Duration, &mut std::time::Duration, &mut std::time::Duration, &mut std::time::Duration, &mut bool, &mut bool) = (f0, f1, f2, f3, f4, f5, f6); } } } }
     { fn take(it: &mut quorate::store::sqlite::SqliteOptions) { match it { quorate::store::sqlite::SqliteOptions { pool_size: f0, busy_timeout: f1, migrate: f2 } => { let _: (&mut u32, &mut std::time::Duration, &mut bool) = (f0, f1, f2); } } } }
@@ -1463,7 +1556,7 @@ fn implemented_traits() {
     { fn is<T: Clone + Send + Sync + std::fmt::Debug>() {} is::<quorate::fencing::FenceReporter>(); }
     { fn is<T: Send + Sync + quorate::fencing::EpochStore + std::fmt::Debug>() {} is::<quorate::fencing::FileEpochStore>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::error::Error + std::fmt::Debug + std::fmt::Display>() {} is::<quorate::fencing::InvalidMetadata>(); }
-    { fn is<T: Default + Send + Sync + quorate::fencing::EpochStore + std::fmt::Debug>() {} is::<quorate::fencing::MemoryEpochStore>(); }
+    { fn is<T: Clone + Default + Send + Sync + quorate::fencing::EpochStore + std::fmt::Debug>() {} is::<quorate::fencing::MemoryEpochStore>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::error::Error + std::fmt::Debug + std::fmt::Display>() {} is::<quorate::fencing::MissingEpoch>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::fencing::Observed>(); }
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::fencing::Reached>(); }
@@ -1489,10 +1582,14 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + prost::Message + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::node::CatchUpReply>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + prost::Message + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::node::CatchUpRequest>(); }
     { fn is<T: Clone + Copy + Default + Send + Sync + quorate::replication::ReplicaTransfer<quorate::transport::grpc::Tracked<quorate::transport::grpc::Connection>> + std::fmt::Debug>() {} is::<quorate::node::NodeTransfer>(); }
+    { fn is<T: Clone + Send + Sync + std::fmt::Debug>() {} is::<quorate::node::ReadLayer>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + prost::Message + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::node::RemoveReply>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + prost::Message + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::node::RemoveRequest>(); }
+    { fn is<T: Clone + Send + Sync + std::fmt::Debug + tonic::service::Interceptor>() {} is::<quorate::node::ReplicaMetadata>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + prost::Message + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::node::Repository>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + prost::Message + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::node::Source>(); }
+    { fn is<T: Clone + Send + Sync + std::fmt::Debug>() {} is::<quorate::node::StorageNode>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::node::StoredRepository>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::replication::CancelReason>(); }
     { fn is<T: Send + Sync + std::convert::From<quorate::Error> + std::convert::From<quorate::replication::CopyRefusal> + std::error::Error + std::fmt::Debug + std::fmt::Display>() {} is::<quorate::replication::CopyError>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::error::Error + std::fmt::Debug + std::fmt::Display>() {} is::<quorate::replication::CopyRefusal>(); }
@@ -1579,6 +1676,7 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::rules::health::Via>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::health::VoteRow>(); }
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::convert::AsRef<str> + std::convert::TryFrom<String> + std::fmt::Debug + std::fmt::Display + std::hash::Hash + std::str::FromStr>() {} is::<quorate::rules::ids::ClusterId>(); }
+    { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::convert::AsRef<str> + std::convert::TryFrom<String> + std::fmt::Debug + std::fmt::Display + std::hash::Hash + std::str::FromStr>() {} is::<quorate::rules::ids::ClusterName>(); }
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::convert::AsRef<str> + std::convert::TryFrom<String> + std::fmt::Debug + std::fmt::Display + std::hash::Hash + std::str::FromStr>() {} is::<quorate::rules::ids::DecisionId>(); }
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::convert::AsRef<str> + std::convert::TryFrom<String> + std::fmt::Debug + std::fmt::Display + std::hash::Hash + std::str::FromStr>() {} is::<quorate::rules::ids::EpochLogId>(); }
     { fn is<T: Clone + Copy + Default + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::fmt::Display + std::hash::Hash>() {} is::<quorate::rules::ids::Incarnation>(); }
@@ -1592,29 +1690,40 @@ fn implemented_traits() {
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::convert::AsRef<str> + std::convert::TryFrom<String> + std::fmt::Debug + std::fmt::Display + std::hash::Hash + std::str::FromStr>() {} is::<quorate::rules::ids::SupervisorName>(); }
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::convert::AsRef<str> + std::convert::TryFrom<String> + std::fmt::Debug + std::fmt::Display + std::hash::Hash + std::str::FromStr>() {} is::<quorate::rules::ids::VirtualStorage>(); }
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::fmt::Display>() {} is::<quorate::rules::ids::Voter>(); }
+    { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::convert::AsRef<str> + std::convert::TryFrom<String> + std::fmt::Debug + std::fmt::Display + std::hash::Hash + std::str::FromStr>() {} is::<quorate::rules::ids::Zone>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::inspection::Availability>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::inspection::ChangeGroup>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::inspection::ChangeSummary>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::inspection::Forecast>(); }
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::inspection::Placement>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::inspection::RepositoryGroup>(); }
+    { fn is<T: Default + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::inspection::RepositoryIndex>(); }
+    { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::inspection::RepositoryState>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::labels::ClusterLabels>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::labels::LabelChange>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::rules::settings::Profile>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::settings::Settings>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::rules::settings::WithoutCandidate>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::time::Age>(); }
     { fn is<T: Clone + Copy + Default + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::time::DatabaseTime>(); }
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Acknowledged>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::AddedRepository>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::AppliedWrite>(); }
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::store::CasOutcome>(); }
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Change>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::store::ChangeKind>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ChangedRepositories>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ClaimedReplication>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ClusterDetails>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ClusterEvent>(); }
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Copies>(); }
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Created>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Current>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Deleted>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ElectionSnapshot>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::EpochLogChange>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::EventKind>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::EventPage>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Expected>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::FailoverBatch>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::FailoverOutcome>(); }
@@ -1632,6 +1741,7 @@ fn implemented_traits() {
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::NewOperation>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::NewRepository>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Operation>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::OperationSearch>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Polled>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::store::PrimaryChange>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::PrimaryChanged>(); }
@@ -1647,6 +1757,7 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ReplicationsFound>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::store::RepositoriesCount>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::RepositoryPage>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::RepositorySearch>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ShardExpected>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ShardProposal>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::ShardSnapshot>(); }
@@ -1662,8 +1773,10 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::store::VotesWritten>(); }
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::WriteResult>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::memory::Activity>(); }
+    { fn is<T: Clone + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::memory::Backup>(); }
     { fn is<T: Clone + Default + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::memory::ManualClock>(); }
     { fn is<T: Default + Send + Sync + quorate::store::CensusStore + quorate::store::ChangeFeed + quorate::store::ElectionStore + quorate::store::EpochLogStore + quorate::store::FailoverStore + quorate::store::HealthStore + quorate::store::InspectionStore + quorate::store::OperationStore + quorate::store::ReplicationStore + quorate::store::RepositoryStore + quorate::store::ShardStore + quorate::testing::store_suite::Foreign + std::fmt::Debug>() {} is::<quorate::store::memory::MemoryStore>(); }
+    { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::memory::Passing>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::memory::StoredVote>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::postgres::PostgresOptions>(); }
     { fn is<T: Clone + Send + Sync + quorate::store::CensusStore + quorate::store::ChangeFeed + quorate::store::ElectionStore + quorate::store::EpochLogStore + quorate::store::FailoverStore + quorate::store::HealthStore + quorate::store::InspectionStore + quorate::store::OperationStore + quorate::store::ReplicationStore + quorate::store::RepositoryStore + quorate::store::ShardStore + std::fmt::Debug>() {} is::<quorate::store::postgres::PostgresStore>(); }
@@ -1759,6 +1872,10 @@ fn traits() {
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::node::Node for Own<()> { } }
     { fn call<'life0, 'async_trait, S: quorate::node::Node + ?Sized>(a0: &'life0 S, a1: tonic::Request<quorate::node::CatchUpRequest>) -> std::pin::Pin<Box<dyn std::future::Future<Output = Result<tonic::Response<quorate::node::CatchUpReply>, tonic::Status>> + Send + 'async_trait>> where S: 'async_trait, 'life0: 'async_trait { <S as quorate::node::Node>::catch_up(a0, a1) } }
     { fn call<'life0, 'async_trait, S: quorate::node::Node + ?Sized>(a0: &'life0 S, a1: tonic::Request<quorate::node::RemoveRequest>) -> std::pin::Pin<Box<dyn std::future::Future<Output = Result<tonic::Response<quorate::node::RemoveReply>, tonic::Status>> + Send + 'async_trait>> where S: 'async_trait, 'life0: 'async_trait { <S as quorate::node::Node>::remove(a0, a1) } }
+    {  }
+    { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::node::ReplicaData for Own<()> { fn catch_up<'life0, 'life1, 'async_trait>(self: &'life0 Self, a1: &'life1 quorate::node::StoredRepository, a2: quorate::node::ReplicaChannel) -> std::pin::Pin<Box<dyn std::future::Future<Output = Result<(), tonic::Status>> + Send + 'async_trait>> where Self: 'async_trait, 'life0: 'async_trait, 'life1: 'async_trait { loop {} } fn remove<'life0, 'life1, 'async_trait>(self: &'life0 Self, a1: &'life1 quorate::node::StoredRepository) -> std::pin::Pin<Box<dyn std::future::Future<Output = Result<(), tonic::Status>> + Send + 'async_trait>> where Self: 'async_trait, 'life0: 'async_trait, 'life1: 'async_trait { loop {} } } }
+    { fn call<'life0, 'life1, 'async_trait, S: quorate::node::ReplicaData + ?Sized>(a0: &'life0 S, a1: &'life1 quorate::node::StoredRepository, a2: quorate::node::ReplicaChannel) -> std::pin::Pin<Box<dyn std::future::Future<Output = Result<(), tonic::Status>> + Send + 'async_trait>> where S: 'async_trait, 'life0: 'async_trait, 'life1: 'async_trait { <S as quorate::node::ReplicaData>::catch_up(a0, a1, a2) } }
+    { fn call<'life0, 'life1, 'async_trait, S: quorate::node::ReplicaData + ?Sized>(a0: &'life0 S, a1: &'life1 quorate::node::StoredRepository) -> std::pin::Pin<Box<dyn std::future::Future<Output = Result<(), tonic::Status>> + Send + 'async_trait>> where S: 'async_trait, 'life0: 'async_trait, 'life1: 'async_trait { <S as quorate::node::ReplicaData>::remove(a0, a1) } }
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl<C> quorate::replication::ReplicaTransfer<C> for Own<()> { fn transfer(self: &Self, a1: quorate::replication::Replication<C>) -> quorate::replication::TransferFuture<'_> { loop {} } } }
     { fn call<'own, C, S: quorate::replication::ReplicaTransfer<C> + ?Sized>(a0: &'own S, a1: quorate::replication::Replication<C>) -> quorate::replication::TransferFuture<'own> { <S as quorate::replication::ReplicaTransfer<C>>::transfer(a0, a1) } }
     { fn call<'own, C, S: quorate::replication::ReplicaTransfer<C> + ?Sized>(a0: &'own S, a1: quorate::replication::Removal<C>) -> quorate::replication::TransferFuture<'own> { <S as quorate::replication::ReplicaTransfer<C>>::remove(a0, a1) } }
@@ -1814,6 +1931,10 @@ fn traits() {
     { fn call<'own, S: quorate::store::InspectionStore + ?Sized>(a0: &'own S) -> quorate::store::Answer<'own, Vec<quorate::rules::inspection::Placement>> { <S as quorate::store::InspectionStore>::placements(a0) } }
     { fn call<'own, S: quorate::store::InspectionStore + ?Sized>(a0: &'own S, a1: std::time::Duration) -> quorate::store::Answer<'own, Vec<quorate::rules::inspection::ChangeSummary>> { <S as quorate::store::InspectionStore>::recent_changes(a0, a1) } }
     { fn call<'own, S: quorate::store::InspectionStore + ?Sized>(a0: &'own S, a1: std::time::Duration) -> quorate::store::Answer<'own, Option<quorate::store::VacuumBlocker>> { <S as quorate::store::InspectionStore>::vacuum_blocker(a0, a1) } }
+    { fn call<'a, S: quorate::store::InspectionStore + ?Sized>(a0: &'a S, a1: Option<&'a quorate::store::FeedPosition>) -> quorate::store::Answer<'a, Option<quorate::store::ChangedRepositories>> { <S as quorate::store::InspectionStore>::repositories_changed(a0, a1) } }
+    { fn call<'a, S: quorate::store::InspectionStore + ?Sized>(a0: &'a S, a1: &'a std::collections::BTreeSet<quorate::rules::ids::RepositoryId>) -> quorate::store::Answer<'a, Vec<quorate::rules::inspection::RepositoryGroup>> { <S as quorate::store::InspectionStore>::repository_groups(a0, a1) } }
+    { fn call<'own, S: quorate::store::InspectionStore + ?Sized>(a0: &'own S, a1: Option<quorate::rules::ids::RepositoryId>, a2: u32) -> quorate::store::Answer<'own, Vec<quorate::rules::inspection::RepositoryGroup>> { <S as quorate::store::InspectionStore>::repository_groups_after(a0, a1, a2) } }
+    { fn call<'a, S: quorate::store::InspectionStore + ?Sized>(a0: &'a S, a1: &'a quorate::store::RepositorySearch) -> quorate::store::Answer<'a, Option<Vec<quorate::store::ListedRepository>>> { <S as quorate::store::InspectionStore>::repositories_search(a0, a1) } }
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::store::Listener for Own<()> { fn next(self: &mut Self) -> quorate::store::Answer<'_, Vec<quorate::store::Change>> { loop {} } fn check(self: &mut Self) -> quorate::store::Answer<'_, Vec<quorate::store::Change>> { loop {} } } }
     { fn call<'own, S: quorate::store::Listener + ?Sized>(a0: &'own mut S) -> quorate::store::Answer<'own, Vec<quorate::store::Change>> { <S as quorate::store::Listener>::next(a0) } }
     { fn call<'own, S: quorate::store::Listener + ?Sized>(a0: &'own mut S) -> quorate::store::Answer<'own, Vec<quorate::store::Change>> { <S as quorate::store::Listener>::check(a0) } }
@@ -1828,6 +1949,13 @@ fn traits() {
     { fn call<'own, S: quorate::store::OperationStore + ?Sized>(a0: &'own S) -> quorate::store::Answer<'own, ()> { <S as quorate::store::OperationStore>::admit_first_release(a0) } }
     { fn call<'own, S: quorate::store::OperationStore + ?Sized>(a0: &'own S) -> quorate::store::Answer<'own, ()> { <S as quorate::store::OperationStore>::praefect_restore(a0) } }
     { fn call<'own, S: quorate::store::OperationStore + ?Sized>(a0: &'own S) -> quorate::store::Answer<'own, quorate::store::Maintenance> { <S as quorate::store::OperationStore>::maintenance(a0) } }
+    { fn call<'a, S: quorate::store::OperationStore + ?Sized>(a0: &'a S, a1: &'a quorate::store::OperationSearch) -> quorate::store::Answer<'a, Vec<quorate::store::Operation>> { <S as quorate::store::OperationStore>::operations_search(a0, a1) } }
+    { fn call<'own, S: quorate::store::OperationStore + ?Sized>(a0: &'own S) -> quorate::store::Answer<'own, quorate::rules::labels::ClusterLabels> { <S as quorate::store::OperationStore>::labels(a0) } }
+    { fn call<'a, S: quorate::store::OperationStore + ?Sized>(a0: &'a S, a1: &'a quorate::rules::labels::LabelChange) -> quorate::store::Answer<'a, ()> { <S as quorate::store::OperationStore>::label_set(a0, a1) } }
+    { fn call<'a, S: quorate::store::OperationStore + ?Sized>(a0: &'a S, a1: &'a quorate::rules::ids::NodeId, a2: bool) -> quorate::store::Answer<'a, bool> { <S as quorate::store::OperationStore>::verdict_record(a0, a1, a2) } }
+    { fn call<'own, S: quorate::store::OperationStore + ?Sized>(a0: &'own S, a1: Option<i64>, a2: u32) -> quorate::store::Answer<'own, Option<quorate::store::EventPage>> { <S as quorate::store::OperationStore>::events(a0, a1, a2) } }
+    { fn call<'own, S: quorate::store::OperationStore + ?Sized>(a0: &'own S, a1: std::time::Duration) -> quorate::store::Answer<'own, Vec<quorate::store::ClusterEvent>> { <S as quorate::store::OperationStore>::recent_events(a0, a1) } }
+    { fn call<'a, S: quorate::store::OperationStore + ?Sized>(a0: &'a S, a1: &'a quorate::rules::ids::VirtualStorage, a2: &'a [quorate::store::NewRepository]) -> quorate::store::Answer<'a, Option<quorate::store::Outcome<Vec<quorate::store::AddedRepository>>>> { <S as quorate::store::OperationStore>::repositories_add(a0, a1, a2) } }
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::store::ReplicationStore for Own<()> { fn replications_find<'a>(self: &'a Self, a1: &'a quorate::store::ReplicationScan) -> quorate::store::Answer<'a, quorate::store::ReplicationsFound> { loop {} } fn replications_claim<'a>(self: &'a Self, a1: &'a quorate::store::ReplicationClaim) -> quorate::store::Answer<'a, Vec<quorate::store::ClaimedReplication>> { loop {} } fn replications_renew<'a>(self: &'a Self, a1: &'a quorate::rules::ids::Voter, a2: &'a std::collections::BTreeSet<quorate::store::ReplicationId>, a3: std::time::Duration) -> quorate::store::Answer<'a, std::collections::BTreeSet<quorate::store::ReplicationId>> { loop {} } fn replication_end<'a>(self: &'a Self, a1: &'a quorate::rules::ids::Voter, a2: &'a quorate::store::ClaimedReplication, a3: &'a quorate::store::ReplicationResult) -> quorate::store::Answer<'a, bool> { loop {} } fn replications_count(self: &Self) -> quorate::store::Answer<'_, std::collections::BTreeMap<quorate::rules::ids::NodeId, u64>> { loop {} } } }
     { fn call<'a, S: quorate::store::ReplicationStore + ?Sized>(a0: &'a S, a1: &'a quorate::store::ReplicationScan) -> quorate::store::Answer<'a, quorate::store::ReplicationsFound> { <S as quorate::store::ReplicationStore>::replications_find(a0, a1) } }
     { fn call<'a, S: quorate::store::ReplicationStore + ?Sized>(a0: &'a S, a1: &'a quorate::store::ReplicationClaim) -> quorate::store::Answer<'a, Vec<quorate::store::ClaimedReplication>> { <S as quorate::store::ReplicationStore>::replications_claim(a0, a1) } }
@@ -1854,6 +1982,8 @@ fn traits() {
     { fn call<'a, S: quorate::store::ShardStore + ?Sized>(a0: &'a S, a1: &'a quorate::rules::ids::VirtualStorage, a2: bool) -> quorate::store::Answer<'a, quorate::store::ShardSnapshot> { <S as quorate::store::ShardStore>::shard_facts(a0, a1, a2) } }
     { fn call<'a, S: quorate::store::ShardStore + ?Sized>(a0: &'a S, a1: &'a quorate::store::ShardProposal) -> quorate::store::Answer<'a, quorate::store::CasOutcome> { <S as quorate::store::ShardStore>::shard_cas(a0, a1) } }
     { fn call<'a, S: quorate::store::ShardStore + ?Sized>(a0: &'a S, a1: &'a quorate::rules::ids::VirtualStorage, a2: u32) -> quorate::store::Answer<'a, Vec<quorate::store::PrimaryChange>> { <S as quorate::store::ShardStore>::shard_history(a0, a1, a2) } }
+    { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::store::memory::StoreLink for Own<()> { fn pass(self: &Self, a1: quorate::store::StoreOp, a2: quorate::store::memory::Passing) -> futures_util::future::BoxFuture<'_, Result<(), quorate::store::StoreErrorKind>> { loop {} } } }
+    { fn call<'own, S: quorate::store::memory::StoreLink + ?Sized>(a0: &'own S, a1: quorate::store::StoreOp, a2: quorate::store::memory::Passing) -> futures_util::future::BoxFuture<'own, Result<(), quorate::store::StoreErrorKind>> { <S as quorate::store::memory::StoreLink>::pass(a0, a1, a2) } }
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::telemetry::Recorder for Own<()> { fn count(self: &Self, a1: &'static quorate::telemetry::metrics::Metric, a2: &[&str], a3: u64) { loop {} } fn set(self: &Self, a1: &'static quorate::telemetry::metrics::Metric, a2: &[&str], a3: f64) { loop {} } fn forget(self: &Self, a1: &'static quorate::telemetry::metrics::Metric, a2: &[&str]) { loop {} } fn observe(self: &Self, a1: &'static quorate::telemetry::metrics::Metric, a2: &[&str], a3: std::time::Duration) { loop {} } } }
     { fn call<'own, S: quorate::telemetry::Recorder + ?Sized>(a0: &'own S, a1: &'static quorate::telemetry::metrics::Metric, a2: &[&str], a3: u64) { <S as quorate::telemetry::Recorder>::count(a0, a1, a2, a3) } }
     { fn call<'own, S: quorate::telemetry::Recorder + ?Sized>(a0: &'own S, a1: &'static quorate::telemetry::metrics::Metric, a2: &[&str], a3: f64) { <S as quorate::telemetry::Recorder>::set(a0, a1, a2, a3) } }
@@ -1895,6 +2025,8 @@ fn traits() {
     { fn call<'own, S: quorate::transport::grpc::CallHook + ?Sized>(a0: &'own S, a1: &quorate::transport::grpc::Call, a2: tonic::Code, a3: std::time::Duration) { <S as quorate::transport::grpc::CallHook>::ended(a0, a1, a2, a3) } }
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::transport::grpc::Handshaker for Own<()> { fn handshake(self: &Self, a1: &quorate::transport::NodeAddress, a2: quorate::transport::grpc::RawConnection) -> futures_util::future::BoxFuture<'static, std::io::Result<quorate::transport::grpc::RawConnection>> { loop {} } } }
     { fn call<'own, S: quorate::transport::grpc::Handshaker + ?Sized>(a0: &'own S, a1: &quorate::transport::NodeAddress, a2: quorate::transport::grpc::RawConnection) -> futures_util::future::BoxFuture<'static, std::io::Result<quorate::transport::grpc::RawConnection>> { <S as quorate::transport::grpc::Handshaker>::handshake(a0, a1, a2) } }
+    { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::transport::grpc::Network for Own<()> { fn connect(self: &Self, a1: std::net::SocketAddr) -> futures_util::future::BoxFuture<'static, std::io::Result<quorate::transport::grpc::RawConnection>> { loop {} } } }
+    { fn call<'own, S: quorate::transport::grpc::Network + ?Sized>(a0: &'own S, a1: std::net::SocketAddr) -> futures_util::future::BoxFuture<'static, std::io::Result<quorate::transport::grpc::RawConnection>> { <S as quorate::transport::grpc::Network>::connect(a0, a1) } }
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::transport::grpc::Resolver for Own<()> { fn resolve(self: &Self, a1: &str, a2: u16) -> futures_util::future::BoxFuture<'static, std::io::Result<Vec<std::net::SocketAddr>>> { loop {} } } }
     { fn call<'own, S: quorate::transport::grpc::Resolver + ?Sized>(a0: &'own S, a1: &str, a2: u16) -> futures_util::future::BoxFuture<'static, std::io::Result<Vec<std::net::SocketAddr>>> { <S as quorate::transport::grpc::Resolver>::resolve(a0, a1, a2) } }
 }

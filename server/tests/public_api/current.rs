@@ -5,6 +5,7 @@ use quorate_server::Access as _;
 use quorate_server::Api as _;
 use quorate_server::Caller as _;
 use quorate_server::FieldPath as _;
+use quorate_server::LocalRouter as _;
 use quorate_server::Role as _;
 use quorate_server::Router as _;
 use quorate_server::RouterOptions as _;
@@ -13,9 +14,11 @@ use quorate_server::RouterStatus as _;
 use quorate_server::access::Access as _;
 use quorate_server::access::Caller as _;
 use quorate_server::access::Role as _;
+use quorate_server::access::SUDO_USER_HEADER as _;
 use quorate_server::access::TOKEN_HEADER as _;
 use quorate_server::access::read_only as _;
 use quorate_server::direct::read as _;
+use quorate_server::direct::read_all as _;
 use quorate_server::model::Acknowledged as _;
 use quorate_server::model::Acknowledgement as _;
 use quorate_server::model::Answer as _;
@@ -26,13 +29,21 @@ use quorate_server::model::Completeness as _;
 use quorate_server::model::Database as _;
 use quorate_server::model::Explanation as _;
 use quorate_server::model::Failure as _;
+use quorate_server::model::FullChange as _;
 use quorate_server::model::FullFailure as _;
+use quorate_server::model::FullNode as _;
 use quorate_server::model::FullOverview as _;
+use quorate_server::model::FullStatus as _;
+use quorate_server::model::HistoryKind as _;
+use quorate_server::model::Import as _;
+use quorate_server::model::ImportReport as _;
 use quorate_server::model::Level as _;
 use quorate_server::model::Lookup as _;
 use quorate_server::model::ManualCopy as _;
 use quorate_server::model::Move as _;
+use quorate_server::model::NewRepository as _;
 use quorate_server::model::Node as _;
+use quorate_server::model::NodeZone as _;
 use quorate_server::model::OutdatedReplica as _;
 use quorate_server::model::OutdatedReplicaPage as _;
 use quorate_server::model::Overview as _;
@@ -40,10 +51,12 @@ use quorate_server::model::Primary as _;
 use quorate_server::model::PrimaryChange as _;
 use quorate_server::model::Problem as _;
 use quorate_server::model::RecordedCopy as _;
+use quorate_server::model::RefusedRepository as _;
 use quorate_server::model::Replica as _;
 use quorate_server::model::ReplicaRemoval as _;
 use quorate_server::model::Repositories as _;
 use quorate_server::model::Repository as _;
+use quorate_server::model::RepositoryList as _;
 use quorate_server::model::RepositoryPage as _;
 use quorate_server::model::RepositoryState as _;
 use quorate_server::model::Source as _;
@@ -55,6 +68,8 @@ use quorate_server::model::VERSION as _;
 use quorate_server::model::Verdict as _;
 use quorate_server::model::Vote as _;
 use quorate_server::model::WhatIf as _;
+use quorate_server::model::ZoneOperation as _;
+use quorate_server::model::ZoneRequest as _;
 use quorate_server::operations::Operation as _;
 use quorate_server::operations::OperationRecord as _;
 use quorate_server::operations::OperationReport as _;
@@ -78,6 +93,9 @@ fn functions() {
     { fn call<C: Clone + Send + Sync + 'static>(a0: quorate_server::Api<C>, a1: &quorate_server::Router) -> quorate_server::Api<C> { <quorate_server::Api<C>>::with_router(a0, a1) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate_server::Api<C>, a1: &str) -> actix_web::Scope { <quorate_server::Api<C>>::scope(a0, a1) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate_server::Api<C>) -> actix_web::Scope { <quorate_server::Api<C>>::probes(a0) } }
+    { fn call(a0: quorate::Supervisor, a1: quorate_server::RouterOptions) -> std::io::Result<quorate_server::LocalRouter> { <quorate_server::LocalRouter>::new(a0, a1) } }
+    { async fn call<'own>(a0: &'own quorate_server::LocalRouter, a1: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + std::marker::Unpin + 'static) { <quorate_server::LocalRouter>::serve(a0, a1).await } }
+    { fn call<'own>(a0: &'own quorate_server::LocalRouter) -> quorate_server::RouterStatus { <quorate_server::LocalRouter>::status(a0) } }
     let _ = <quorate_server::Role>::ALL;
     { fn call(a0: quorate_server::Role) -> &'static str { <quorate_server::Role>::as_str(a0) } }
     { fn call(a0: quorate::Supervisor, a1: quorate_server::RouterPort) -> std::io::Result<quorate_server::Router> { <quorate_server::Router>::start(a0, a1) } }
@@ -89,6 +107,15 @@ fn functions() {
     { fn call<'own>(a0: &'own quorate_server::RouterPort) -> Option<std::net::SocketAddr> { <quorate_server::RouterPort>::address(a0) } }
     { fn call() -> quorate_server::Access { quorate_server::access::read_only() } }
     { async fn call(a0: &quorate::config::Config) -> Result<quorate_server::model::Answer<quorate_server::model::Overview>, quorate::error::Error> { quorate_server::direct::read(a0).await } }
+    { async fn call(a0: &quorate::config::Config) -> Result<quorate_server::model::Answer<quorate_server::model::FullOverview>, quorate::error::Error> { quorate_server::direct::read_all(a0).await } }
+    { fn call(a0: quorate_server::model::Change, a1: String, a2: quorate_server::model::HistoryKind) -> quorate_server::model::FullChange { <quorate_server::model::FullChange>::new(a0, a1, a2) } }
+    { fn call(a0: quorate_server::model::FullChange, a1: String, a2: quorate_server::model::Verdict) -> quorate_server::model::FullChange { <quorate_server::model::FullChange>::of_node(a0, a1, a2) } }
+    { fn call(a0: quorate_server::model::Node, a1: Option<String>) -> quorate_server::model::FullNode { <quorate_server::model::FullNode>::new(a0, a1) } }
+    { fn call(a0: quorate_server::model::Status, a1: Option<String>) -> quorate_server::model::FullStatus { <quorate_server::model::FullStatus>::new(a0, a1) } }
+    { fn call(a0: usize, a1: &str) -> quorate_server::model::ImportReport { <quorate_server::model::ImportReport>::refusing(a0, a1) } }
+    { fn call(a0: String, a1: String, a2: String) -> quorate_server::model::NodeZone { <quorate_server::model::NodeZone>::new(a0, a1, a2) } }
+    { fn call(a0: usize, a1: String) -> quorate_server::model::RefusedRepository { <quorate_server::model::RefusedRepository>::new(a0, a1) } }
+    { fn call(a0: Vec<quorate_server::model::Repository>, a1: Option<String>) -> quorate_server::model::RepositoryList { <quorate_server::model::RepositoryList>::new(a0, a1) } }
     { fn call<'own>(a0: &'own quorate_server::operations::Operation) -> String { <quorate_server::operations::Operation>::command(a0) } }
     { fn call<'own>(a0: &'own quorate_server::operations::Operation) -> quorate_server::Role { <quorate_server::operations::Operation>::role(a0) } }
     { fn call(a0: &str) -> String { quorate_server::words::change_reason(a0) } }
@@ -108,24 +135,33 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::Role) { match it { quorate_server::Role::Viewer {  } => { let _: () = (); } quorate_server::Role::Application {  } => { let _: () = (); } quorate_server::Role::Operator {  } => { let _: () = (); } quorate_server::Role::Admin {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::RouterOptions) { match it { quorate_server::RouterOptions { listen: f0, tls_certificate: f1, tls_key: f2, tls_client_ca: f3, plaintext: f4, path_key: f5, field: f6, create: f7, reads: f8, writes: f9, repeatable: f10, copies: f11, hold: f12, threads: f13, .. } => { let _: (&mut std::net::SocketAddr, &mut Option<std::path::PathBuf>, &mut Option<std::path::PathBuf>, &mut Option<std::path::PathBuf>, &mut bool, &mut String, &mut Option<quorate_server::FieldPath>, &mut bool, &mut Vec<String>, &mut Vec<String>, &mut Vec<String>, &mut Option<u32>, &mut std::time::Duration, &mut Option<usize>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11, f12, f13); } } } }
     { fn take(it: &mut quorate_server::RouterStatus) { match it { quorate_server::RouterStatus { waiting: f0, longest_ms: f1, repositories: f2, .. } => { let _: (&mut usize, &mut u64, &mut Vec<String>) = (f0, f1, f2); } } } }
+    let _: &str = quorate_server::access::SUDO_USER_HEADER;
     let _: &str = quorate_server::access::TOKEN_HEADER;
     { fn take(it: &mut quorate_server::model::Acknowledged) { match it { quorate_server::model::Acknowledged { generation: f0 } => { let _: (&mut i64,) = (f0,); } } } }
     { fn take(it: &mut quorate_server::model::Acknowledgement) { match it { quorate_server::model::Acknowledgement { primary: f0, acknowledged: f1 } => { let _: (&mut quorate_server::model::Primary, &mut Vec<String>) = (f0, f1); } } } }
     { fn take<T>(it: &mut quorate_server::model::Answer<T>) { match it { quorate_server::model::Answer { v: f0, from: f1, source: f2, age_ms: f3, data: f4 } => { let _: (&mut u32, &mut String, &mut quorate_server::model::Source, &mut u64, &mut T) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::model::Change) { match it { quorate_server::model::Change { age_ms: f0, took_ms: f1, virtual_storage: f2, repositories: f3, path: f4, from: f5, to: f6, targets: f7, why: f8, supervisors: f9, epoch: f10, operation: f11 } => { let _: (&mut u64, &mut u64, &mut String, &mut u64, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Vec<String>, &mut Option<String>, &mut Vec<String>, &mut String, &mut Option<quorate_server::operations::OperationRecord>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11); } } } }
-    { fn take(it: &mut quorate_server::model::ChangeKind) { match it { quorate_server::model::ChangeKind::Node {  } => { let _: () = (); } quorate_server::model::ChangeKind::Primary {  } => { let _: () = (); } quorate_server::model::ChangeKind::Missed {  } => { let _: () = (); } _ => {} } } }
-    { fn take(it: &mut quorate_server::model::ClusterChange) { match it { quorate_server::model::ClusterChange { what: f0, virtual_storage: f1, storage: f2, verdict: f3, repository: f4, path: f5, epoch: f6, .. } => { let _: (&mut quorate_server::model::ChangeKind, &mut Option<String>, &mut Option<String>, &mut Option<quorate_server::model::Verdict>, &mut Option<i64>, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
+    { fn take(it: &mut quorate_server::model::ChangeKind) { match it { quorate_server::model::ChangeKind::Node {  } => { let _: () = (); } quorate_server::model::ChangeKind::Primary {  } => { let _: () = (); } quorate_server::model::ChangeKind::Pause {  } => { let _: () = (); } quorate_server::model::ChangeKind::Missed {  } => { let _: () = (); } _ => {} } } }
+    { fn take(it: &mut quorate_server::model::ClusterChange) { match it { quorate_server::model::ClusterChange { what: f0, virtual_storage: f1, storage: f2, verdict: f3, repository: f4, path: f5, epoch: f6, previous: f7, at: f8, until: f9, actor: f10, reason: f11, .. } => { let _: (&mut quorate_server::model::ChangeKind, &mut Option<String>, &mut Option<String>, &mut Option<quorate_server::model::Verdict>, &mut Option<i64>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11); } } } }
     { fn take(it: &mut quorate_server::model::Completeness) { match it { quorate_server::model::Completeness { compared: f0, unknown: f1, restored: f2, lost: f3, .. } => { let _: (&mut Vec<String>, &mut Vec<String>, &mut u64, &mut Vec<i64>) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::Database) { match it { quorate_server::model::Database { answers: f0, latency_ms: f1, error: f2, stale: f3 } => { let _: (&mut bool, &mut Option<u64>, &mut Option<String>, &mut bool) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::Explanation) { match it { quorate_server::model::Explanation { headline: f0, writable: f1, virtual_storage: f2, path: f3, repository: f4, primary: f5, epoch: f6, since: f7, replicas: f8, fixes: f9 } => { let _: (&mut String, &mut bool, &mut String, &mut String, &mut i64, &mut Option<String>, &mut Option<String>, &mut Option<quorate_server::model::PrimaryChange>, &mut Vec<quorate_server::model::Replica>, &mut Vec<String>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9); } } } }
     { fn take(it: &mut quorate_server::model::Failure) { match it { quorate_server::model::Failure { error: f0, retryable: f1 } => { let _: (&mut String, &mut bool) = (f0, f1); } } } }
+    { fn take(it: &mut quorate_server::model::FullChange) { match it { quorate_server::model::FullChange { change: f0, at: f1, kind: f2, node: f3, verdict: f4, .. } => { let _: (&mut quorate_server::model::Change, &mut String, &mut quorate_server::model::HistoryKind, &mut Option<String>, &mut Option<quorate_server::model::Verdict>) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::model::FullFailure) { match it { quorate_server::model::FullFailure { failure: f0, code: f1, primary: f2, .. } => { let _: (&mut quorate_server::model::Failure, &mut String, &mut Option<quorate_server::model::Primary>) = (f0, f1, f2); } } } }
-    { fn take(it: &mut quorate_server::model::FullOverview) { match it { quorate_server::model::FullOverview { overview: f0, completeness: f1, outdated_database_servers: f2, vacuum_blocker: f3, router: f4, .. } => { let _: (&mut quorate_server::model::Overview, &mut quorate_server::model::Completeness, &mut Vec<String>, &mut Option<String>, &mut Option<quorate_server::RouterStatus>) = (f0, f1, f2, f3, f4); } } } }
+    { fn take(it: &mut quorate_server::model::FullNode) { match it { quorate_server::model::FullNode { node: f0, zone: f1, .. } => { let _: (&mut quorate_server::model::Node, &mut Option<String>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate_server::model::FullOverview) { match it { quorate_server::model::FullOverview { overview: f0, completeness: f1, outdated_database_servers: f2, vacuum_blocker: f3, router: f4, cluster: f5, zones: f6, .. } => { let _: (&mut quorate_server::model::Overview, &mut quorate_server::model::Completeness, &mut Vec<String>, &mut Option<String>, &mut Option<quorate_server::RouterStatus>, &mut Option<String>, &mut Vec<quorate_server::model::NodeZone>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
+    { fn take(it: &mut quorate_server::model::FullStatus) { match it { quorate_server::model::FullStatus { status: f0, cluster: f1, .. } => { let _: (&mut quorate_server::model::Status, &mut Option<String>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate_server::model::HistoryKind) { match it { quorate_server::model::HistoryKind::Failover {  } => { let _: () = (); } quorate_server::model::HistoryKind::Operation {  } => { let _: () = (); } quorate_server::model::HistoryKind::Repository {  } => { let _: () = (); } quorate_server::model::HistoryKind::Node {  } => { let _: () = (); } _ => {} } } }
+    { fn take(it: &mut quorate_server::model::Import) { match it { quorate_server::model::Import { virtual_storage: f0, repositories: f1, reason: f2 } => { let _: (&mut Option<String>, &mut Vec<quorate_server::model::NewRepository>, &mut Option<String>) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate_server::model::ImportReport) { match it { quorate_server::model::ImportReport { created: f0, known: f1, refused: f2, .. } => { let _: (&mut u64, &mut u64, &mut Vec<quorate_server::model::RefusedRepository>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::Level) { match it { quorate_server::model::Level::Ok {  } => { let _: () = (); } quorate_server::model::Level::Warning {  } => { let _: () = (); } quorate_server::model::Level::Critical {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::model::Lookup) { match it { quorate_server::model::Lookup { id: f0, virtual_storage: f1, path: f2, latest: f3 } => { let _: (&mut Option<i64>, &mut Option<String>, &mut Option<String>, &mut bool) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::ManualCopy) { match it { quorate_server::model::ManualCopy { repository: f0, node: f1, generation: f2, epoch: f3, reason: f4 } => { let _: (&mut quorate_server::model::Lookup, &mut String, &mut i64, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::model::Move) { match it { quorate_server::model::Move { to: f0, repositories: f1 } => { let _: (&mut String, &mut u64) = (f0, f1); } } } }
+    { fn take(it: &mut quorate_server::model::NewRepository) { match it { quorate_server::model::NewRepository { path: f0, replicas: f1, primary: f2 } => { let _: (&mut String, &mut Vec<String>, &mut Option<String>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::Node) { match it { quorate_server::model::Node { virtual_storage: f0, storage: f1, address: f2, verdict: f3, since_ms: f4, votes: f5, probes: f6, primaries: f7, draining: f8, priority: f9, penalty_ms: f10 } => { let _: (&mut String, &mut String, &mut String, &mut quorate_server::model::Verdict, &mut Option<u64>, &mut Vec<quorate_server::model::Vote>, &mut Vec<bool>, &mut Option<u64>, &mut bool, &mut i32, &mut u64) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10); } } } }
+    { fn take(it: &mut quorate_server::model::NodeZone) { match it { quorate_server::model::NodeZone { virtual_storage: f0, storage: f1, zone: f2, .. } => { let _: (&mut String, &mut String, &mut String) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::OutdatedReplica) { match it { quorate_server::model::OutdatedReplica { repository: f0, path: f1, node: f2, generation: f3, epoch: f4, behind: f5, up_to_date: f6, .. } => { let _: (&mut i64, &mut String, &mut String, &mut i64, &mut Option<String>, &mut Option<i64>, &mut Vec<String>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
     { fn take(it: &mut quorate_server::model::OutdatedReplicaPage) { match it { quorate_server::model::OutdatedReplicaPage { replicas: f0, next: f1, .. } => { let _: (&mut Vec<quorate_server::model::OutdatedReplica>, &mut Option<i64>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::Overview) { match it { quorate_server::model::Overview { status: f0, nodes: f1, supervisors: f2, database: f3, what_if: f4, history: f5 } => { let _: (&mut quorate_server::model::Status, &mut Vec<quorate_server::model::Node>, &mut Vec<quorate_server::model::Supervisor>, &mut quorate_server::model::Database, &mut Vec<quorate_server::model::WhatIf>, &mut Vec<quorate_server::model::Change>) = (f0, f1, f2, f3, f4, f5); } } } }
@@ -133,10 +169,12 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::PrimaryChange) { match it { quorate_server::model::PrimaryChange { age_ms: f0, from: f1, to: f2, why: f3, supervisor: f4, epoch: f5 } => { let _: (&mut u64, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut String) = (f0, f1, f2, f3, f4, f5); } } } }
     { fn take(it: &mut quorate_server::model::Problem) { match it { quorate_server::model::Problem { level: f0, text: f1, command: f2 } => { let _: (&mut quorate_server::model::Level, &mut String, &mut Option<String>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::RecordedCopy) { match it { quorate_server::model::RecordedCopy { generation: f0, behind: f1, .. } => { let _: (&mut i64, &mut i64) = (f0, f1); } } } }
+    { fn take(it: &mut quorate_server::model::RefusedRepository) { match it { quorate_server::model::RefusedRepository { index: f0, error: f1, .. } => { let _: (&mut usize, &mut String) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::Replica) { match it { quorate_server::model::Replica { storage: f0, verdict: f1, behind: f2, refusal: f3 } => { let _: (&mut String, &mut quorate_server::model::Verdict, &mut Option<i64>, &mut Option<String>) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::ReplicaRemoval) { match it { quorate_server::model::ReplicaRemoval { repository: f0, node: f1, record_only: f2, reason: f3, expect: f4, dry_run: f5 } => { let _: (&mut quorate_server::model::Lookup, &mut String, &mut bool, &mut Option<String>, &mut Option<String>, &mut bool) = (f0, f1, f2, f3, f4, f5); } } } }
     { fn take(it: &mut quorate_server::model::Repositories) { match it { quorate_server::model::Repositories { total: f0, unavailable: f1, at_risk: f2, age_ms: f3 } => { let _: (&mut u64, &mut u64, &mut u64, &mut u64) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::Repository) { match it { quorate_server::model::Repository { repository: f0, path: f1, state: f2, primary: f3, epoch: f4, up_to_date: f5, healthy: f6, outdated: f7 } => { let _: (&mut i64, &mut String, &mut quorate_server::model::RepositoryState, &mut Option<String>, &mut Option<String>, &mut Vec<String>, &mut Vec<String>, &mut Vec<String>) = (f0, f1, f2, f3, f4, f5, f6, f7); } } } }
+    { fn take(it: &mut quorate_server::model::RepositoryList) { match it { quorate_server::model::RepositoryList { repositories: f0, next: f1, .. } => { let _: (&mut Vec<quorate_server::model::Repository>, &mut Option<String>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::RepositoryPage) { match it { quorate_server::model::RepositoryPage { repositories: f0, next: f1 } => { let _: (&mut Vec<quorate_server::model::Repository>, &mut Option<i64>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::RepositoryState) { match it { quorate_server::model::RepositoryState::Unavailable {  } => { let _: () = (); } quorate_server::model::RepositoryState::AtRisk {  } => { let _: () = (); } quorate_server::model::RepositoryState::Ok {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::model::Source) { match it { quorate_server::model::Source::Memory {  } => { let _: () = (); } quorate_server::model::Source::Database {  } => { let _: () = (); } quorate_server::model::Source::Failsafe {  } => { let _: () = (); } } } }
@@ -148,6 +186,8 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::Verdict) { match it { quorate_server::model::Verdict::Unhealthy {  } => { let _: () = (); } quorate_server::model::Verdict::Undecided {  } => { let _: () = (); } quorate_server::model::Verdict::Healthy {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::model::Vote) { match it { quorate_server::model::Vote { supervisor: f0, opinion: f1, reason: f2 } => { let _: (&mut String, &mut String, &mut Option<String>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::WhatIf) { match it { quorate_server::model::WhatIf { virtual_storage: f0, storage: f1, primaries: f2, unavailable: f3, moves: f4 } => { let _: (&mut String, &mut String, &mut u64, &mut u64, &mut Vec<quorate_server::model::Move>) = (f0, f1, f2, f3, f4); } } } }
+    { fn take(it: &mut quorate_server::model::ZoneOperation) { match it { quorate_server::model::ZoneOperation::Assign { node: f0, virtual_storage: f1, zone: f2 } => { let _: (&mut String, &mut Option<String>, &mut Option<String>) = (f0, f1, f2); } quorate_server::model::ZoneOperation::Drain { zone: f0, for_ms: f1 } => { let _: (&mut String, &mut Option<u64>) = (f0, f1); } quorate_server::model::ZoneOperation::Undrain { zone: f0 } => { let _: (&mut String,) = (f0,); } _ => {} } } }
+    { fn take(it: &mut quorate_server::model::ZoneRequest) { match it { quorate_server::model::ZoneRequest { operation: f0, reason: f1, dry_run: f2 } => { let _: (&mut quorate_server::model::ZoneOperation, &mut Option<String>, &mut bool) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::operations::Operation) { match it { quorate_server::operations::Operation::Switchover { repository: f0, to: f1 } => { let _: (&mut quorate_server::model::Lookup, &mut String) = (f0, f1); } quorate_server::operations::Operation::Drain { node: f0, virtual_storage: f1, for_ms: f2 } => { let _: (&mut String, &mut Option<String>, &mut Option<u64>) = (f0, f1, f2); } quorate_server::operations::Operation::Undrain { node: f0, virtual_storage: f1 } => { let _: (&mut String, &mut Option<String>) = (f0, f1); } quorate_server::operations::Operation::Pause { for_ms: f0 } => { let _: (&mut u64,) = (f0,); } quorate_server::operations::Operation::Resume {  } => { let _: () = (); } quorate_server::operations::Operation::Balance { virtual_storage: f0 } => { let _: (&mut Option<String>,) = (f0,); } quorate_server::operations::Operation::Priority { node: f0, virtual_storage: f1, priority: f2 } => { let _: (&mut String, &mut Option<String>, &mut u16) = (f0, f1, f2); } quorate_server::operations::Operation::ClearPenalty { node: f0, virtual_storage: f1 } => { let _: (&mut String, &mut Option<String>) = (f0, f1); } quorate_server::operations::Operation::ReplicationFactor { repository: f0, factor: f1 } => { let _: (&mut quorate_server::model::Lookup, &mut u32) = (f0, f1); } quorate_server::operations::Operation::AcceptDataloss { repository: f0, keep: f1 } => { let _: (&mut quorate_server::model::Lookup, &mut String) = (f0, f1); } quorate_server::operations::Operation::Repair {  } => { let _: () = (); } quorate_server::operations::Operation::Settings { set: f0 } => { let _: (&mut std::collections::BTreeMap<String, serde_json::value::Value>,) = (f0,); } quorate_server::operations::Operation::RemoveSupervisor { name: f0 } => { let _: (&mut String,) = (f0,); } quorate_server::operations::Operation::RepoAdd { path: f0, virtual_storage: f1, replicas: f2 } => { let _: (&mut String, &mut Option<String>, &mut Vec<String>) = (f0, f1, f2); } quorate_server::operations::Operation::RepoRename { repository: f0, to: f1 } => { let _: (&mut quorate_server::model::Lookup, &mut String) = (f0, f1); } quorate_server::operations::Operation::RepoRemove { repository: f0 } => { let _: (&mut quorate_server::model::Lookup,) = (f0,); } } } }
     { fn take(it: &mut quorate_server::operations::OperationRecord) { match it { quorate_server::operations::OperationRecord { id: f0, command: f1, actor: f2, reason: f3, result: f4 } => { let _: (&mut String, &mut String, &mut String, &mut String, &mut Option<String>) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::operations::OperationReport) { match it { quorate_server::operations::OperationReport { id: f0, state: f1, changes: f2, text: f3, details: f4, before: f5, after: f6, epoch: f7, next: f8 } => { let _: (&mut String, &mut quorate_server::operations::OperationState, &mut bool, &mut String, &mut Vec<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8); } } } }
@@ -158,6 +198,7 @@ fn fields_and_variants() {
 fn implemented_traits() {
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate_server::Caller>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + std::fmt::Debug + std::str::FromStr>() {} is::<quorate_server::FieldPath>(); }
+    { fn is<T: Clone + Send + Sync>() {} is::<quorate_server::LocalRouter>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::fmt::Display + std::str::FromStr>() {} is::<quorate_server::Role>(); }
     { fn is<T: Send + Sync>() {} is::<quorate_server::Router>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + std::fmt::Debug>() {} is::<quorate_server::RouterOptions>(); }
@@ -165,20 +206,28 @@ fn implemented_traits() {
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::RouterStatus>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Acknowledged>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Acknowledgement>(); }
-    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Change>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Change>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ChangeKind>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ClusterChange>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Completeness>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Database>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Explanation>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Failure>(); }
+    { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullChange>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullFailure>(); }
+    { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullNode>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullOverview>(); }
+    { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullStatus>(); }
+    { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::HistoryKind>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Import>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ImportReport>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Level>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Lookup>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ManualCopy>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Move>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::NewRepository>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Node>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::NodeZone>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::OutdatedReplica>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::OutdatedReplicaPage>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Overview>(); }
@@ -186,10 +235,12 @@ fn implemented_traits() {
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::PrimaryChange>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Problem>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RecordedCopy>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RefusedRepository>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Replica>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ReplicaRemoval>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Repositories>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Repository>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryList>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryPage>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryState>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Source>(); }
@@ -200,6 +251,8 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Verdict>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Vote>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::WhatIf>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ZoneOperation>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ZoneRequest>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::operations::Operation>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::operations::OperationRecord>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::operations::OperationReport>(); }

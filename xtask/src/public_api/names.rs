@@ -50,6 +50,7 @@ const RE_EXPORTED: &[(&str, &str)] = &[
     ("tonic::transport::channel", "tonic::transport"),
     ("tonic::transport::error", "tonic::transport"),
     ("tonic::transport::server::conn", "tonic::transport::server"),
+    ("tower_layer::stack", "tower::layer::util"),
     ("tower_service", "tower"),
 ];
 /// Items that need no path.
