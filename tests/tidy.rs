@@ -29,7 +29,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("transport", &["rules", "support", "config", "renamed::transport"]),
     ("transport::grpc", &["rules", "support", "config", "transport", "fencing"]),
     ("fencing", &["rules", "support", "transport"]),
-    ("node", &["rules", "fencing", "replication", "support", "transport"]),
+    ("node", &["rules", "config::Secret", "fencing", "replication", "support", "transport"]),
     (
         "actors",
         &["rules", "support", "config", "error", "messages", "store", "telemetry", "transport", "renamed::actors"],
@@ -176,7 +176,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("tokio_util", &["transport::grpc::backchannel"]),
     ("tower", &["transport::grpc", "fencing", "node", "testing"]),
     ("http", &["transport::grpc", "fencing", "node"]),
-    ("http_body", &["transport::grpc"]),
+    ("http_body", &["transport::grpc", "node"]),
 ];
 
 /// Statics that concern a process as a whole.

@@ -1,8 +1,12 @@
 //! A highly available service for blobs: `quorate::node` keeps the replicas equal. The data lies in an embedded database.
 //!
-//! `cargo run --example blobs -- --name g1 --listen 127.0.0.1:2305 --data FOLDER` starts one node.
+//! `cargo run --example blobs -- --name g1 --listen 127.0.0.1:2305 --data FOLDER` starts one node. With
+//! `QUORATE_NODE_TOKEN` in its environment it accepts only calls that are signed with that token.
 
-use quorate::node::{ReplicaChannel, ReplicaData, StorageNode, StoredRepository};
+use quorate::{
+    config::Secret,
+    node::{ReplicaChannel, ReplicaData, StorageNode, StoredRepository},
+};
 use std::{error::Error, path::PathBuf, sync::Arc};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::Iter;
@@ -73,6 +77,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (folder, mut stopped) = (PathBuf::from(data), signal(SignalKind::terminate())?);
     let store = Arc::new(Store::open(&folder.join("blobs")).await?);
     let node = StorageNode::open(name.parse()?, folder.join("epochs"), store.clone())?;
+    let node = node.with_token(&Secret::new(std::env::var("QUORATE_NODE_TOKEN").unwrap_or_default()));
     let (health, checks) = tonic_health::server::health_reporter();
     health.set_service_status("", tonic_health::ServingStatus::Serving).await;
     let server = Server::builder().layer(node.layer()).add_routes(node.services()).add_service(checks);

@@ -94,7 +94,7 @@ pub async fn announce<C: GrpcService<Body, ResponseBody = Body>>(
 /// refuses them. Returns whether it does; a node without a fence does not. A time of zero ends it.
 pub async fn hold<C: GrpcService<Body, ResponseBody = Body>>(primary: &Primary, channel: C, lasting: Duration) -> bool {
     let for_ms = u32::try_from(lasting.as_millis()).unwrap_or(u32::MAX);
-    ask_to_hold(primary, channel, HoldRequest { for_ms, writes_for_ms: None }).await.is_some()
+    ask_to_hold(primary, channel, HoldRequest { for_ms, writes_for_ms: None, drain: false }).await.is_some()
 }
 
 /// Asks a primary to hold only writes back for up to two seconds, while a replica is copied from it. Returns whether it does; a
@@ -103,10 +103,22 @@ pub async fn hold_writes<C>(primary: &Primary, channel: C, lasting: Duration) ->
 where
     C: GrpcService<Body, ResponseBody = Body>,
 {
-    // A node of an earlier version reads only `for_ms`. With any time there it would hold the calls of the copy, too.
-    let writes_for_ms = Some(u32::try_from(lasting.as_millis()).unwrap_or(u32::MAX));
-    let reply = ask_to_hold(primary, channel, HoldRequest { for_ms: 0, writes_for_ms }).await;
-    reply.is_some_and(|reply| reply.writes_held)
+    ask_to_hold(primary, channel, writes_only(lasting, false)).await.is_some_and(|reply| reply.writes_held)
+}
+
+/// Asks a primary to hold new writes back because it is about to be moved, and to let running ones end. Returns the time since the last
+/// one ended; `None` from a node without a fence, or with one of an earlier version.
+pub(crate) async fn drain_writes<C>(primary: &Primary, channel: C, lasting: Duration) -> Option<Duration>
+where
+    C: GrpcService<Body, ResponseBody = Body>,
+{
+    let reply = ask_to_hold(primary, channel, writes_only(lasting, true)).await?;
+    reply.writes_idle_ms.map(|idle| Duration::from_millis(idle.into()))
+}
+
+fn writes_only(lasting: Duration, drain: bool) -> HoldRequest {
+    // A node of an earlier version reads only `for_ms`. With any time there it would hold the calls of a copy, too.
+    HoldRequest { for_ms: 0, writes_for_ms: Some(u32::try_from(lasting.as_millis()).unwrap_or(u32::MAX)), drain }
 }
 
 async fn ask_to_hold<C>(primary: &Primary, channel: C, hold: HoldRequest) -> Option<HoldReply>

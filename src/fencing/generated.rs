@@ -19,12 +19,19 @@ pub struct HoldRequest {
     /// replaces nor ends a hold by `for_ms`.
     #[prost(uint32, optional, tag = "2")]
     pub writes_for_ms: ::core::option::Option<u32>,
+    /// With `writes_for_ms`: the primary is about to be moved. Writes that have passed the fence run to their end, and the response has
+    /// `writes_idle_ms`. The supervisor renews the hold until they have ended.
+    #[prost(bool, tag = "3")]
+    pub drain: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HoldReply {
     /// Whether only writes are held, as `writes_for_ms` asks. A node that does not know that field holds nothing.
     #[prost(bool, tag = "1")]
     pub writes_held: bool,
+    /// Only with `drain`: the time since the last write of the repository ended, at most 1000 milliseconds. 0 while one runs.
+    #[prost(uint32, optional, tag = "2")]
+    pub writes_idle_ms: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportRequest {}
@@ -44,6 +51,9 @@ pub struct ReportReply {
     /// noticed by it, although the node may have accepted the latest epoch since.
     #[prost(string, optional, tag = "4")]
     pub highest_epoch_at_start: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether the node checks its token in `quorate-token`. Routers then leave the `authorization` of their clients as it is.
+    #[prost(bool, tag = "5")]
+    pub checks_token: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordWriteRequest {

@@ -4,6 +4,7 @@ use super::{
     hold::Holds,
     metadata::Claim,
     refusal::FenceRefusal,
+    running::RunningCall,
     store::{EpochStore, EpochStoreError},
 };
 use crate::rules::{
@@ -19,6 +20,8 @@ use tonic::Status;
 /// [`check`](EpochGuard::check) again **while holding the lock that orders the repository's writes**, and write before
 /// releasing it; adoption takes the same lock. Then either the write comes first and adoption replaces it, or the check
 /// sees the new epoch.
+///
+/// A planned change of the primary waits for a write as long as its guard lives, so drop it when the write has ended.
 #[derive(Clone)]
 pub struct EpochGuard {
     claim: Claim,
@@ -26,6 +29,8 @@ pub struct EpochGuard {
     store: Arc<dyn EpochStore>,
     holds: Arc<Holds>,
     timeout: Duration,
+    /// A write runs as long as a clone of its guard lives, which may be longer than its client waits.
+    _write: Option<Arc<RunningCall>>,
 }
 
 impl fmt::Debug for EpochGuard {
@@ -42,7 +47,12 @@ impl EpochGuard {
         holds: Arc<Holds>,
         timeout: Duration,
     ) -> Self {
-        Self { claim, me, store, holds, timeout }
+        Self { claim, me, store, holds, timeout, _write: None }
+    }
+
+    /// The same guard, with which a write counts as running.
+    pub(super) fn of_write(self, write: Arc<RunningCall>) -> Self {
+        Self { _write: Some(write), ..self }
     }
 
     /// The guard of a call. Fails without an epoch, which only `FenceMode::Optional` and exempt paths allow.

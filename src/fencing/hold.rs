@@ -1,34 +1,32 @@
-//! Holds calls back: all while their repository's primary is moved, so that they wait instead of being applied and refused
-//! later, and only writes while a replica is copied from this node.
+//! Holds calls back while their repository's primary is moved, so that they wait instead of being applied and refused later, and while a
+//! replica is copied from this node.
 
-use super::{metadata::Claim, refusal::FenceRefusal};
+use super::{metadata::Claim, refusal::FenceRefusal, running::RunningCalls};
 use crate::rules::ids::RepositoryId;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
-    sync::{Notify, Semaphore, watch},
-    time::{Instant, timeout, timeout_at},
+    sync::{Semaphore, watch},
+    time::{Instant, timeout_at},
 };
 
 /// Maximum time for which a supervisor can hold writes back. A move takes milliseconds.
 const LONGEST: Duration = Duration::from_secs(2);
-/// Maximum time for which a hold waits for the calls in progress.
-const CALLS_WITHIN: Duration = Duration::from_millis(50);
+/// Maximum time for which a call waits, however often its hold is renewed.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of repositories whose writes are held back.
 const HELD_MAX: usize = 1_000;
 /// Maximum number of waiting writes. Further ones are not held back.
 const WAITING_MAX: usize = 1_000;
 
-/// What a hold is for, and so which calls wait.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What a hold is for, and so which calls wait. A hold neither replaces nor ends one of a later kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum HoldKind {
-    /// The primary is about to be moved: all calls wait.
-    Move,
     /// A replica is copied from this node: only writes wait.
     Copy,
+    /// The primary is about to be moved: new writes wait, and those that have passed the fence run to their end.
+    Drain,
+    /// The same for a supervisor that does not wait for running writes: all calls wait.
+    Move,
 }
 
 #[derive(Debug, Clone)]
@@ -64,76 +62,23 @@ pub(super) enum Held {
 pub(super) struct Holds {
     held: watch::Sender<BTreeMap<RepositoryId, Hold>>,
     waiting: Semaphore,
-    /// Number of calls in progress.
-    calls: Mutex<BTreeMap<RepositoryId, usize>>,
-    /// Notified when the last call of a repository has ended.
-    ended: Notify,
-}
-
-/// A call in progress, until it is dropped.
-#[derive(Debug)]
-pub(super) struct CallInProgress(Arc<Holds>, RepositoryId);
-
-impl Drop for CallInProgress {
-    fn drop(&mut self) {
-        let Self(holds, repository) = self;
-        let mut calls = holds.calls();
-        let left = calls.get(repository).map_or(0, |count| count.saturating_sub(1));
-        if left > 0 {
-            calls.insert(*repository, left);
-        } else {
-            calls.remove(repository);
-            holds.ended.notify_waiters();
-        }
-    }
+    pub(super) running: Arc<RunningCalls>,
 }
 
 impl Default for Holds {
     fn default() -> Self {
-        Self {
-            held: watch::Sender::default(),
-            waiting: Semaphore::new(WAITING_MAX),
-            calls: Mutex::default(),
-            ended: Notify::new(),
-        }
+        Self { held: watch::Sender::default(), waiting: Semaphore::new(WAITING_MAX), running: Arc::default() }
     }
 }
 
 impl Holds {
-    fn calls(&self) -> MutexGuard<'_, BTreeMap<RepositoryId, usize>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Counts a call that is not held back.
-    pub(super) fn begin(self: &Arc<Self>, repository: RepositoryId) -> CallInProgress {
-        let mut calls = self.calls();
-        let count = calls.entry(repository).or_default();
-        *count = count.saturating_add(1);
-        CallInProgress(Arc::clone(self), repository)
-    }
-
-    /// Waits until the calls of a repository have ended, so that their writes still count.
-    pub(super) async fn finished(&self, repository: RepositoryId) {
-        let ended = async {
-            loop {
-                let ended = self.ended.notified();
-                if !self.calls().contains_key(&repository) {
-                    return;
-                }
-                ended.await;
-            }
-        };
-        let _ = timeout(CALLS_WITHIN, ended).await;
-    }
-
-    /// Holds calls under the claim's epoch back. Ends by itself; a time of zero ends it now. Returns whether they are held. A
-    /// hold for a copy neither replaces nor ends one for a move.
+    /// Holds calls under the claim's epoch back. Ends by itself; a time of zero ends it now. Returns whether they are held.
     pub(super) fn hold(&self, claim: &Claim, kind: HoldKind, lasting: Duration) -> bool {
         let now = Instant::now();
         let mut is_held = false;
         self.held.send_modify(|held| {
             held.retain(|_, hold| hold.until > now);
-            if kind == HoldKind::Copy && held.get(&claim.repository).is_some_and(|hold| hold.kind == HoldKind::Move) {
+            if held.get(&claim.repository).is_some_and(|hold| hold.kind > kind && hold.claim.epoch >= claim.epoch) {
                 return;
             }
             held.remove(&claim.repository);
@@ -146,9 +91,10 @@ impl Holds {
         is_held
     }
 
-    /// Whether writes of this claim are held back.
+    /// Whether writes of this claim that have passed the fence must not begin to change data.
     pub(super) fn is_held(&self, claim: &Claim) -> bool {
-        self.held.borrow().get(&claim.repository).is_some_and(|hold| hold.applies(claim, true))
+        let held = self.held.borrow();
+        held.get(&claim.repository).is_some_and(|hold| hold.kind != HoldKind::Drain && hold.applies(claim, true))
     }
 
     /// Waits while calls of this claim are held back.
@@ -156,14 +102,18 @@ impl Holds {
         let find = |held: &BTreeMap<RepositoryId, Hold>| {
             held.get(&claim.repository).filter(|hold| hold.applies(claim, is_write)).cloned()
         };
-        let Some(hold) = find(&self.held.borrow()) else { return Held::No };
+        let Some(mut hold) = find(&self.held.borrow()) else { return Held::No };
         let Ok(_permit) = self.waiting.try_acquire() else { return Held::No };
-        let mut held = self.held.subscribe();
-        let over = held.wait_for(|held| find(held).is_none_or(|hold| hold.successor.is_some()));
-        // The end of the time is the end of the wait, too.
-        let successor = match timeout_at(hold.until, over).await {
-            Ok(Ok(held)) => find(&held).and_then(|hold| hold.successor),
-            Ok(Err(_)) | Err(_) => None,
+        let (mut held, last) = (self.held.subscribe(), Instant::now() + WAIT_MAX);
+        let successor = loop {
+            let over = held.wait_for(|held| find(held).is_none_or(|hold| hold.successor.is_some()));
+            if let Ok(over) = timeout_at(hold.until.min(last), over).await {
+                break over.ok().and_then(|held| find(&held)?.successor);
+            }
+            match find(&self.held.borrow()) {
+                Some(renewed) if Instant::now() < last => hold = renewed,
+                Some(_) | None => break None,
+            }
         };
         successor.map_or(Held::Waited, |successor| {
             Held::Refused(FenceRefusal::StaleEpoch {
@@ -212,19 +162,18 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn calls_in_progress_are_awaited_but_not_for_long() {
-        let holds = Arc::new(Holds::default());
-        let (one, two, _other) =
-            (holds.begin(RepositoryId(7)), holds.begin(RepositoryId(7)), holds.begin(RepositoryId(8)));
-        let mut finished = Box::pin(holds.finished(RepositoryId(7)));
-        assert!(futures_util::poll!(&mut finished).is_pending());
-        drop(one);
-        assert!(futures_util::poll!(&mut finished).is_pending(), "one of two");
-        drop(two);
-        assert!(futures_util::poll!(&mut finished).is_ready());
-        tokio::time::pause();
-        holds.finished(RepositoryId(8)).await;
+    #[tokio::test(start_paused = true)]
+    async fn new_writes_wait_while_a_drain_is_renewed_and_running_ones_go_on() {
+        let (holds, claim) = (Holds::default(), claim("blue", 5, "g1"));
+        assert!(holds.hold(&claim, HoldKind::Drain, LONGEST));
+        let mut write = Box::pin(holds.wait(&claim, true));
+        for _ in 0..4 {
+            assert!(futures_util::poll!(&mut write).is_pending());
+            tokio::time::advance(LONGEST * 3 / 4).await;
+            holds.hold(&claim, HoldKind::Drain, LONGEST);
+            assert!(!holds.hold(&claim, HoldKind::Copy, Duration::ZERO) && !holds.is_held(&claim));
+        }
+        assert!(matches!(write.await, Held::Waited));
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 use super::{
     guard::{EpochGuard, bounded},
     hold::{Held, Holds},
-    metadata::{Claim, InvalidMetadata},
+    metadata::{Claim, InvalidMetadata, TOKEN_KEY, declared_kind},
     refusal::{FenceRefusal, refused},
     server::{FenceReporter, FenceServer, Start},
     store::{EpochStore, Observed},
@@ -23,12 +23,17 @@ use tonic::{Code, Status};
 
 /// Prefixes of paths that need no epoch: health checks run before any epoch is known, reflection changes nothing, and
 /// supervisors read the fence's report to learn the epochs.
-pub const EXEMPT: [&str; 3] = ["/grpc.health.v1.Health/", "/grpc.reflection", "/quorate.fence.v1.Fence/Report"];
+pub const EXEMPT: [&str; 3] = ["/grpc.health.v1.Health/", "/grpc.reflection.v1", "/quorate.fence.v1.Fence/Report"];
 
 /// The fence's own service, whose calls are never held back.
 const OWN: &str = "/quorate.fence.v1.Fence/";
 /// The service that copies replicas. A copy is no write that could wait for its own end.
 const NODE: &str = "/quorate.node.v1.Node/";
+/// Its only method that is a write.
+const RECONCILE: &str = "/quorate.node.v1.Node/Reconcile";
+
+/// Checks the signature of a call. The error says what is wrong with it.
+pub(crate) type TokenCheck = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
 /// How long a call may wait for the epoch store: far longer than an fsync, far shorter than a client waits.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,6 +65,7 @@ struct Fence {
     timeout: Duration,
     holds: Arc<Holds>,
     classifier: Arc<dyn MethodClassifier>,
+    token: Option<TokenCheck>,
 }
 
 impl fmt::Debug for FenceLayer {
@@ -84,6 +90,7 @@ impl FenceLayer {
                 timeout: STORE_TIMEOUT,
                 holds: Arc::default(),
                 classifier: Arc::new(ByName),
+                token: None,
             }),
         }
     }
@@ -117,24 +124,53 @@ impl FenceLayer {
     }
 
     /// Replaces the classifier, which says which calls are writes. Only writes wait while a replica is copied from this node,
-    /// so the methods that read the data for a copy must not be among them. Default [`ByName`].
+    /// so the methods that read the data for a copy must not be among them. It is not asked about calls with
+    /// [`CALL_KEY`](super::CALL_KEY). Default [`ByName`].
     #[must_use]
     pub fn classifier(mut self, classifier: Arc<dyn MethodClassifier>) -> Self {
         Arc::make_mut(&mut self.fence).classifier = classifier;
         self
     }
 
+    /// Refuses calls without a valid signature in `quorate-token`.
+    pub(crate) fn token(mut self, check: TokenCheck) -> Self {
+        Arc::make_mut(&mut self.fence).token = Some(check);
+        self
+    }
+
     /// The fence's own service. Add it to the same server.
     #[must_use]
     pub fn server(&self) -> FenceServer {
-        let Fence { store, start, holds, .. } = &*self.fence;
-        FenceServer::new(FenceReporter::new(Arc::clone(store), *start, Arc::clone(holds)))
+        let Fence { store, start, holds, token, .. } = &*self.fence;
+        FenceServer::new(FenceReporter::new(Arc::clone(store), *start, Arc::clone(holds), token.is_some()))
     }
 }
 
 impl Fence {
+    fn is_write(&self, path: &str, headers: &http::HeaderMap) -> bool {
+        if path.starts_with(OWN) || path.starts_with(NODE) {
+            return path == RECONCILE;
+        }
+        declared_kind(headers).or_else(|| self.classifier.classify(path)) == Some(Traffic::Write)
+    }
+
+    /// Health checks and reflection pass without a signature, but not with a wrong one.
+    fn authenticate(&self, path: &str, headers: &http::HeaderMap) -> Result<(), Status> {
+        let Some(check) = &self.token else { return Ok(()) };
+        let checked = match headers.get(TOKEN_KEY) {
+            Some(signature) => check(signature.to_str().unwrap_or_default()),
+            None if path.starts_with("/grpc.") && ByName.classify(path).is_none() => Ok(()),
+            None => Err("it is missing".to_owned()),
+        };
+        checked.map_err(|why| {
+            let why = format!("`{TOKEN_KEY}` is not valid ({why}): supervisors and nodes need the same token");
+            refused(Code::Unauthenticated, "INVALID_TOKEN", &self.me, why)
+        })
+    }
+
     /// Checks a call. Returns its guard; `None` for a call that passes without one.
-    async fn check(&self, path: &str, headers: &http::HeaderMap) -> Result<Option<EpochGuard>, Status> {
+    async fn check(&self, path: &str, headers: &http::HeaderMap, is_write: bool) -> Result<Option<EpochGuard>, Status> {
+        self.authenticate(path, headers)?;
         if self.exempt.iter().any(|prefix| path.starts_with(prefix.as_str())) {
             return Ok(None);
         }
@@ -151,7 +187,6 @@ impl Fence {
         self.holds.succeed(&claim);
         let mut observed = bounded(self.timeout, self.store.observe(&claim)).await?;
         if !path.starts_with(OWN) && matches!(observed, Observed::Accepted(_)) {
-            let is_write = !path.starts_with(NODE) && self.classifier.classify(path) == Some(Traffic::Write);
             observed = match self.holds.wait(&claim, is_write).await {
                 Held::No => observed,
                 Held::Waited => bounded(self.timeout, self.store.observe(&claim)).await?,
@@ -215,17 +250,21 @@ where
         let fence = Arc::clone(&self.fence);
         Box::pin(async move {
             let (parts, body) = request.into_parts();
-            let checked = fence.check(parts.uri.path(), &parts.headers).await;
+            let is_write = fence.is_write(parts.uri.path(), &parts.headers);
+            let checked = fence.check(parts.uri.path(), &parts.headers, is_write).await;
             request = http::Request::from_parts(parts, body);
             match checked {
                 Ok(guard) => {
                     let is_own = request.uri().path().starts_with(OWN);
-                    let _in_progress =
-                        guard.as_ref().filter(|_| !is_own).map(|guard| fence.holds.begin(guard.repository()));
+                    let begin = |guard: &EpochGuard| Arc::new(fence.holds.running.begin(guard.repository(), is_write));
+                    let running = guard.as_ref().filter(|_| !is_own).map(begin);
                     // A guard inserted by an outer layer is not trusted.
                     request.extensions_mut().remove::<EpochGuard>();
                     if let Some(guard) = guard {
-                        request.extensions_mut().insert(guard);
+                        request.extensions_mut().insert(match &running {
+                            Some(write) if is_write => guard.of_write(Arc::clone(write)),
+                            Some(_) | None => guard,
+                        });
                     }
                     inner.call(request).await
                 }

@@ -5,6 +5,7 @@
 use crate::rules::{
     election::Primary,
     epoch::Epoch,
+    health::error_tracker::Traffic,
     ids::{ClusterId, EpochLogId, RepositoryId, Storage},
 };
 use http::HeaderMap;
@@ -21,6 +22,19 @@ pub const EPOCH_KEY: &str = "quorate-epoch";
 pub const PRIMARY_KEY: &str = "quorate-primary";
 /// Key of the identity of the primary's epoch log, as supervisors have recorded it. A primary with another log has lost its data.
 pub const PRIMARY_LOG_KEY: &str = "quorate-primary-log";
+/// Key with which a caller says whether a call reads or writes: `read` or `write`. Without it nodes guess by the method's name.
+pub const CALL_KEY: &str = "quorate-call";
+/// Key of the signature with a node's token.
+pub(crate) const TOKEN_KEY: &str = "quorate-token";
+
+/// What [`CALL_KEY`] says.
+pub(crate) fn declared_kind(headers: &HeaderMap) -> Option<Traffic> {
+    match headers.get(CALL_KEY)?.as_bytes() {
+        b"read" => Some(Traffic::Read),
+        b"write" => Some(Traffic::Write),
+        _ => None,
+    }
+}
 
 /// The epoch and primary under which a call is made.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -51,6 +51,7 @@ mod log;
 mod memory;
 mod metadata;
 mod refusal;
+mod running;
 mod server;
 mod store;
 mod table;
@@ -61,16 +62,21 @@ mod generated {
     include!("generated.rs");
 }
 
+pub(crate) use announce::drain_writes;
 pub use announce::{AnnounceOptions, Announced, Reached, announce, hold, hold_writes, record_write};
 pub use file::FileEpochStore;
 pub use guard::EpochGuard;
+pub(crate) use layer::TokenCheck;
 pub use layer::{EXEMPT, FenceLayer, FenceMode, FenceService};
 pub use memory::MemoryEpochStore;
 pub use metadata::{
-    CLUSTER_KEY, Claim, EPOCH_KEY, InvalidMetadata, MissingEpoch, PRIMARY_KEY, PRIMARY_LOG_KEY, REPOSITORY_KEY, attach,
+    CALL_KEY, CLUSTER_KEY, Claim, EPOCH_KEY, InvalidMetadata, MissingEpoch, PRIMARY_KEY, PRIMARY_LOG_KEY,
+    REPOSITORY_KEY, attach,
 };
+pub(crate) use metadata::{TOKEN_KEY, declared_kind};
 pub(crate) use refusal::refused;
 pub use refusal::{ERROR_DOMAIN, FenceRefusal};
+pub(crate) use server::{Description, describe};
 pub use server::{FenceReporter, FenceServer, latest_records, report, state};
 pub use store::{EpochStore, EpochStoreError, FenceReport, Observed, StoreAnswer};
 pub use table::{Entry, EpochRecord, EpochTable};

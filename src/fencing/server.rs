@@ -53,6 +53,7 @@ pub struct FenceReporter {
     store: Arc<dyn EpochStore>,
     start: Start,
     holds: Arc<Holds>,
+    checks_token: bool,
 }
 
 impl fmt::Debug for FenceReporter {
@@ -62,8 +63,8 @@ impl fmt::Debug for FenceReporter {
 }
 
 impl FenceReporter {
-    pub(super) fn new(store: Arc<dyn EpochStore>, start: Start, holds: Arc<Holds>) -> Self {
-        Self { store, start, holds }
+    pub(super) fn new(store: Arc<dyn EpochStore>, start: Start, holds: Arc<Holds>, checks_token: bool) -> Self {
+        Self { store, start, holds, checks_token }
     }
 }
 
@@ -79,14 +80,22 @@ impl fence_server::Fence for FenceReporter {
     async fn hold(&self, request: Request<HoldRequest>) -> Result<Response<HoldReply>, Status> {
         let guard = EpochGuard::of(&request)?;
         guard.check()?;
-        let HoldRequest { for_ms, writes_for_ms } = *request.get_ref();
-        let kind = if writes_for_ms.is_some() { HoldKind::Copy } else { HoldKind::Move };
+        let HoldRequest { for_ms, writes_for_ms, drain } = *request.get_ref();
+        let kind = match (writes_for_ms, drain) {
+            (None, _) => HoldKind::Move,
+            (Some(_), true) => HoldKind::Drain,
+            (Some(_), false) => HoldKind::Copy,
+        };
         let lasting = Duration::from_millis(writes_for_ms.unwrap_or(for_ms).into());
         let is_held = self.holds.hold(guard.claim(), kind, lasting);
         if !lasting.is_zero() {
-            self.holds.finished(guard.repository()).await;
+            self.holds.running.finished(guard.repository(), kind != HoldKind::Move).await;
         }
-        Ok(Response::new(HoldReply { writes_held: is_held && kind == HoldKind::Copy }))
+        let idle = (kind == HoldKind::Drain).then(|| self.holds.running.writes_idle(guard.repository()));
+        Ok(Response::new(HoldReply {
+            writes_held: is_held && kind != HoldKind::Move,
+            writes_idle_ms: idle.map(|idle| u32::try_from(idle.as_millis()).unwrap_or(u32::MAX)),
+        }))
     }
 
     async fn report(&self, _: Request<ReportRequest>) -> Result<Response<ReportReply>, Status> {
@@ -97,6 +106,7 @@ impl fence_server::Fence for FenceReporter {
             highest_epoch: text(highest),
             log: self.store.log_id().map(String::from).unwrap_or_default(),
             highest_epoch_at_start: (self.start.at.elapsed() < STARTS_FOR).then(|| text(self.start.highest)),
+            checks_token: self.checks_token,
         }))
     }
 
@@ -172,6 +182,19 @@ pub async fn state<C>(channel: C, timeout: Duration) -> Result<FenceState, Statu
 where
     C: GrpcService<Body, ResponseBody = Body>,
 {
+    describe(channel, timeout).await.map(|description| description.state)
+}
+
+/// All that a fence reports.
+pub(crate) struct Description {
+    pub(crate) state: FenceState,
+    pub(crate) checks_token: bool,
+}
+
+pub(crate) async fn describe<C>(channel: C, timeout: Duration) -> Result<Description, Status>
+where
+    C: GrpcService<Body, ResponseBody = Body>,
+{
     let mut client = client(channel);
     let reply = tokio::time::timeout(timeout, client.report(ReportRequest {}))
         .await
@@ -183,7 +206,8 @@ where
     let highest = epoch(reply.highest_epoch)?;
     let in_log = reply.highest_epoch_at_start.map_or(Ok(highest), epoch)?;
     let id = non_empty(reply.log).map(EpochLogId::new).transpose().map_err(|_| unreadable())?;
-    Ok(FenceState { report: FenceReport { cluster, highest }, log: Some(EpochLog { id, highest: in_log }) })
+    let state = FenceState { report: FenceReport { cluster, highest }, log: Some(EpochLog { id, highest: in_log }) };
+    Ok(Description { state, checks_token: reply.checks_token })
 }
 
 /// Reads a node's latest records. `UNIMPLEMENTED` means that the node has no fence, or one that keeps none.

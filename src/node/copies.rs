@@ -1,13 +1,14 @@
 //! Copies of repositories from other nodes.
 
 use super::{
-    CatchUpReply, CatchUpRequest, RemoveReply, RemoveRequest, Source,
+    CatchUpReply, CatchUpRequest, ReconcileReply, ReconcileRequest, RemoveReply, RemoveRequest, Source,
     generated::{VersionReply, VersionRequest, node_client::NodeClient, node_server::Node},
-    peers::{CallMetadata, ReplicaChannel},
+    metadata::CallMetadata,
+    peers::ReplicaChannel,
     storage_node::{Inner, StorageNode, StoredRepository, ended},
 };
 use crate::fencing::EpochGuard;
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
@@ -15,6 +16,8 @@ use tonic::{Request, Response, Status};
 const ROUNDS: u32 = 3;
 /// How long the source may take to name its version. It waits for a write in progress.
 const VERSION_WITHIN: Duration = Duration::from_secs(10);
+/// How long the source may leave pings unanswered. A copy has no deadline.
+const SILENT_AFTER: Duration = Duration::from_secs(10);
 
 /// The service `quorate.node.v1.Node`.
 pub(super) struct Copies(pub(super) StorageNode);
@@ -25,13 +28,19 @@ impl Node for Copies {
         let guard = EpochGuard::of(&request)?;
         let (metadata, _, CatchUpRequest { repository, source, .. }) = request.into_parts();
         let source = source.ok_or_else(|| Status::invalid_argument("`source` is missing"))?;
-        let call = CallMetadata { path: repository.unwrap_or_default().path, ..CallMetadata::of(metadata.as_ref()) };
+        let path = repository.unwrap_or_default().path;
+        let call = CallMetadata { path, ..CallMetadata::of(metadata.into_headers()) };
         self.0.catch_up(guard, call, source).await?;
         Ok(Response::new(CatchUpReply {}))
     }
 
     async fn remove(&self, request: Request<RemoveRequest>) -> Result<Response<RemoveReply>, Status> {
         let guard = EpochGuard::of(&request)?;
+        if guard.is_primary() {
+            return Err(Status::failed_precondition(
+                "the primary does not remove its data: its replicas would copy that",
+            ));
+        }
         let repository = request.into_inner().repository.unwrap_or_default();
         let repository = StoredRepository { id: guard.repository(), path: repository.path };
         let inner = Arc::clone(&self.0.inner);
@@ -47,6 +56,10 @@ impl Node for Copies {
         };
         ended(tokio::spawn(removal).await)?;
         Ok(Response::new(RemoveReply {}))
+    }
+
+    async fn reconcile(&self, request: Request<ReconcileRequest>) -> Result<Response<ReconcileReply>, Status> {
+        self.0.reconcile(request).await
     }
 
     async fn version(&self, request: Request<VersionRequest>) -> Result<Response<VersionReply>, Status> {
@@ -69,13 +82,23 @@ impl StorageNode {
         }
         let (inner, epoch) = (Arc::clone(&self.inner), guard.epoch());
         let replica = inner.replica(guard.repository());
-        let copying = replica.no_copy(epoch).await;
-        let (channel, cancel) = inner.peers.source(&source, guard.claim(), &call)?;
+        let mut failed = replica.no_copy(epoch).await;
+        let (channel, cancel) = inner.peers.source(&source, call.for_copy(guard.claim()))?;
         let repository = StoredRepository { id: guard.repository(), path: call.path };
-        replica.set_copier(epoch, cancel);
+        replica.set_copier(epoch, cancel.clone());
         let copy = async move {
-            let _copying = copying;
-            inner.copy(&guard, &repository, &source, channel).await
+            let mut copy = pin!(inner.copy(&guard, &repository, &source, channel));
+            let copied = tokio::select! {
+                biased;
+                copied = &mut copy => copied,
+                () = inner.peers.until_silent(&source, SILENT_AFTER) => {
+                    cancel.cancel();
+                    // The service's function may be replacing the data.
+                    copy.await
+                }
+            };
+            *failed = copied.is_err().then(Instant::now);
+            copied
         };
         ended(tokio::spawn(copy).await)
     }

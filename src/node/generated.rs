@@ -57,6 +57,12 @@ pub struct VersionReply {
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
 }
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReconcileRequest {}
+#[non_exhaustive]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReconcileReply {}
 /// Generated client implementations.
 pub mod node_client {
     #![allow(
@@ -181,7 +187,7 @@ pub mod node_client {
             self.inner.unary(req, path, codec).await
         }
         /// Removes this node's data of a repository. Succeeds if there is none. Keep the stored epoch: it refuses late writes of a
-        /// former primary, which would create the data again.
+        /// former primary, which would create the data again. Refuse with FAILED_PRECONDITION if this node is the primary of the epoch.
         pub async fn remove(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveRequest>,
@@ -226,6 +232,29 @@ pub mod node_client {
                 .insert(GrpcMethod::new("quorate.node.v1.Node", "Version"));
             self.inner.unary(req, path, codec).await
         }
+        /// A write that changes nothing. The router sends it to the primary after a write that was not acknowledged, which some replicas may
+        /// have and others not. Make the replicas equal to this node, and name those that are in `quorate-applied`.
+        pub async fn reconcile(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReconcileRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReconcileReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.node.v1.Node/Reconcile",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.node.v1.Node", "Reconcile"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -259,7 +288,7 @@ pub mod node_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Removes this node's data of a repository. Succeeds if there is none. Keep the stored epoch: it refuses late writes of a
-        /// former primary, which would create the data again.
+        /// former primary, which would create the data again. Refuse with FAILED_PRECONDITION if this node is the primary of the epoch.
         async fn remove(
             &self,
             request: tonic::Request<super::RemoveRequest>,
@@ -272,6 +301,14 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::VersionRequest>,
         ) -> std::result::Result<tonic::Response<super::VersionReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// A write that changes nothing. The router sends it to the primary after a write that was not acknowledged, which some replicas may
+        /// have and others not. Make the replicas equal to this node, and name those that are in `quorate-applied`.
+        async fn reconcile(
+            &self,
+            request: tonic::Request<super::ReconcileRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReconcileReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -465,6 +502,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VersionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.node.v1.Node/Reconcile" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReconcileSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::ReconcileRequest>
+                    for ReconcileSvc<T> {
+                        type Response = super::ReconcileReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReconcileRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::reconcile(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReconcileSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

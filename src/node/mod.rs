@@ -59,6 +59,8 @@
 //! [`FenceLayer`](crate::fencing::FenceLayer) as its other services.
 
 mod copies;
+mod forwarding;
+mod metadata;
 mod peers;
 mod reads;
 mod refusal;
@@ -67,6 +69,7 @@ mod storage_node;
 mod target;
 mod transfer;
 mod versions;
+mod writes;
 
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::unwrap_used, reason = "generated")]
 mod generated {
@@ -74,7 +77,7 @@ mod generated {
 }
 
 pub use generated::{
-    CatchUpReply, CatchUpRequest, RemoveReply, RemoveRequest, Repository, Source,
+    CatchUpReply, CatchUpRequest, ReconcileReply, ReconcileRequest, RemoveReply, RemoveRequest, Repository, Source,
     node_server::{Node, NodeServer},
 };
 pub use peers::{ReplicaChannel, ReplicaMetadata};

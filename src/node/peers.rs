@@ -1,144 +1,114 @@
-//! Calls to other nodes, and the metadata that nodes and the router exchange.
+//! Connections to other nodes.
 
-use super::{
-    CatchUpRequest, Repository as RepositoryMessage, Source, generated::node_client::NodeClient,
-    replica::REPLICA_WITHIN,
-};
+use super::Source;
 use crate::{
-    fencing::{Claim, PRIMARY_LOG_KEY},
+    fencing::{self, Claim, TOKEN_KEY},
     transport::{
         NodeAddress,
-        grpc::{CallsInProgress, Connection, GrpcTransport},
+        grpc::{Abandoned, CallsInProgress, Connection, GrpcTransport, auth::Signer, grpc_timeout, set_grpc_timeout},
     },
 };
 use http::HeaderMap;
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 use std::{
     collections::HashMap,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    error::Error as _,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
 };
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{
     Request, Status,
-    metadata::{Ascii, MetadataMap, MetadataValue},
     service::{Interceptor, interceptor::InterceptedService},
 };
+
+/// Maximum number of kept connections. Nodes move seldom.
+const OPEN_MAX: usize = 1_000;
+/// Pause before each ping of a node for which a write or a copy waits.
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum age of a connection that is replaced after a timeout, so that many repositories do not open one each.
+const REPLACED_AFTER: Duration = Duration::from_secs(1);
 
 /// A connection to another node for one call. Adds the metadata with which that node's fence lets the call pass.
 pub type ReplicaChannel = InterceptedService<Connection, ReplicaMetadata>;
 
 /// Adds the metadata of a call between nodes.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct ReplicaMetadata {
-    metadata: MetadataMap,
-    /// Whether a copy was cancelled.
-    is_cancelled: Arc<AtomicBool>,
+    headers: Arc<HeaderMap>,
+    signer: Option<Arc<Signer>>,
+    deadline: Option<Instant>,
+    abandoned: Abandoned,
+}
+
+impl fmt::Debug for ReplicaMetadata {
+    /// Without the metadata, which has credentials.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplicaMetadata").finish_non_exhaustive()
+    }
 }
 
 impl Interceptor for ReplicaMetadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if self.is_cancelled.load(Ordering::Acquire) {
-            return Err(Status::cancelled("a later epoch needs the data"));
+        if self.abandoned.is_set() {
+            return Err(Status::cancelled("a later epoch needs the data, or the other node is silent"));
         }
-        request.metadata_mut().as_mut().extend(self.metadata.clone().into_headers());
+        request.extensions_mut().insert(self.abandoned.clone());
+        let headers: &mut HeaderMap = request.metadata_mut().as_mut();
+        for key in self.headers.keys() {
+            // Other keys keep the value that the service's function has set.
+            if key.as_str().starts_with("quorate-") || !headers.contains_key(key) {
+                headers.remove(key);
+                self.headers.get_all(key).iter().for_each(|value| _ = headers.append(key, value.clone()));
+            }
+        }
+        if let Some(signature) = self.signer.as_ref().and_then(|signer| signer.sign().token()) {
+            headers.insert(TOKEN_KEY, signature);
+        }
+        if let Some(deadline) = self.deadline {
+            let left = deadline.saturating_duration_since(Instant::now());
+            set_grpc_timeout(headers, grpc_timeout(headers).map_or(left, |own| own.min(left)));
+        }
         Ok(request)
     }
 }
 
 /// Ends the calls of a copy to its source, so that the copy fails.
+#[derive(Clone)]
 pub(super) struct CancelCopy {
     calls: CallsInProgress,
-    is_cancelled: Arc<AtomicBool>,
+    abandoned: Abandoned,
 }
 
 impl CancelCopy {
     pub(super) fn cancel(&self) {
-        self.is_cancelled.store(true, Ordering::Release);
+        self.abandoned.set();
         self.calls.end_all();
     }
 }
 
-const PATH: &str = "quorate-path";
-const REQUEST_ID: &str = "quorate-request-id";
-const PRIMARY_ADDRESS: &str = "quorate-primary-address";
-const REPLICAS: &str = "quorate-replicas";
-const COPIES: &str = "quorate-copies";
-const AFTER: &str = "quorate-after";
-const VERSION: &str = "quorate-version";
-pub(super) const APPLIED: &str = "quorate-applied";
-
-/// Characters that a list of names cannot contain.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b',').add(b'=');
-
-/// What a call says beside its claim.
-#[derive(Debug, Clone, Default)]
-pub(super) struct CallMetadata {
-    pub(super) path: String,
-    pub(super) request_id: String,
-    /// The address of the primary.
-    pub(super) primary: Option<String>,
-    /// The epoch log that the primary must have. Passed on, so that nothing is copied from a primary that has lost its data.
-    pub(super) primary_log: String,
-    /// The other nodes that should have a write.
-    pub(super) replicas: Vec<Source>,
-    /// How many nodes must apply it.
-    pub(super) copies: Option<usize>,
-    /// The versions of the data before and after a forwarded write.
-    pub(super) versions: Option<(String, String)>,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Purpose {
+    Data,
+    /// A ping must not wait behind a large write.
+    Pings,
 }
 
-impl CallMetadata {
-    pub(super) fn of(headers: &HeaderMap) -> Self {
-        let text = |key| headers.get(key).map(|value| decoded(value.as_bytes())).filter(|text| !text.is_empty());
-        let listed = headers.get(REPLICAS).map(|value| value.as_bytes()).unwrap_or_default();
-        let replica = |entry: &[u8]| {
-            let (storage, target) = entry.split_at_checked(entry.iter().position(|byte| *byte == b'=')?)?;
-            Some(Source { storage: decoded(storage), target: decoded(&target[1..]), tls: false })
-        };
-        Self {
-            path: text(PATH).unwrap_or_default(),
-            request_id: text(REQUEST_ID).unwrap_or_default(),
-            primary: text(PRIMARY_ADDRESS),
-            primary_log: text(PRIMARY_LOG_KEY).unwrap_or_default(),
-            replicas: listed.split(|byte| *byte == b',').filter_map(replica).collect(),
-            copies: text(COPIES).and_then(|copies| copies.parse().ok()),
-            versions: text(AFTER).zip(text(VERSION)),
-        }
-    }
-}
-
-fn decoded(bytes: &[u8]) -> String {
-    percent_decode(bytes).decode_utf8_lossy().trim().to_owned()
-}
-
-pub(super) fn encoded(text: &str) -> MetadataValue<Ascii> {
-    let encoded = utf8_percent_encode(text, ESCAPED).to_string();
-    // Cannot fail: only printable ASCII is left.
-    MetadataValue::try_from(encoded).unwrap_or_else(|_| MetadataValue::from_static(""))
-}
-
-/// The value of `quorate-applied`.
-pub(super) fn applied<'a>(storages: impl Iterator<Item = &'a str>) -> MetadataValue<Ascii> {
-    let names: Vec<String> = storages.map(|name| utf8_percent_encode(name, ESCAPED).to_string()).collect();
-    MetadataValue::try_from(names.join(",")).unwrap_or_else(|_| MetadataValue::from_static(""))
-}
+/// The kept connections, each with the time at which it was opened.
+type Open = HashMap<(NodeAddress, Purpose), (Connection, Instant)>;
 
 /// Connections to other nodes, kept open.
 pub(super) struct Peers {
     transport: GrpcTransport,
     /// Whether the other nodes expect TLS.
     tls: bool,
-    open: Mutex<HashMap<NodeAddress, Connection>>,
+    pub(super) signer: OnceLock<Arc<Signer>>,
+    open: Mutex<Open>,
 }
-
-/// Maximum number of kept connections. Nodes move seldom.
-const OPEN_MAX: usize = 1_000;
 
 impl Peers {
     pub(super) fn new(transport: GrpcTransport, tls: bool) -> Self {
-        Self { transport, tls, open: Mutex::default() }
+        Self { transport, tls, signer: OnceLock::new(), open: Mutex::default() }
     }
 
     /// The primary as the source of a copy.
@@ -146,52 +116,54 @@ impl Peers {
         Source { storage: claim.primary.to_string(), target: address.to_owned(), tls: self.tls }
     }
 
-    /// A connection whose calls carry this claim, and the versions of a forwarded write.
+    /// A connection whose calls carry this metadata.
     pub(super) fn channel(
         &self,
         to: &Source,
-        claim: &Claim,
-        call: &CallMetadata,
-        versions: Option<(&str, &str)>,
-    ) -> Result<ReplicaChannel, Status> {
-        let (connection, metadata) = (self.connection(to)?, Self::metadata(claim, call, versions));
-        Ok(InterceptedService::new(connection, ReplicaMetadata { metadata, is_cancelled: Arc::default() }))
+        headers: Arc<HeaderMap>,
+        deadline: Option<Instant>,
+    ) -> Result<(ReplicaChannel, Abandoned), Status> {
+        let metadata = self.metadata(headers, deadline);
+        let abandoned = metadata.abandoned.clone();
+        Ok((InterceptedService::new(self.connection(to, Purpose::Data)?, metadata), abandoned))
     }
 
     /// A connection to the source of a copy, which can be cancelled.
-    pub(super) fn source(
-        &self,
-        source: &Source,
-        claim: &Claim,
-        call: &CallMetadata,
-    ) -> Result<(ReplicaChannel, CancelCopy), Status> {
-        let (connection, metadata) = (self.connection(source)?, Self::metadata(claim, call, None));
-        let (calls, is_cancelled) = (CallsInProgress::new(&self.address(source)?), Arc::new(AtomicBool::new(false)));
-        let cancel = CancelCopy { calls: calls.clone(), is_cancelled: Arc::clone(&is_cancelled) };
-        let metadata = ReplicaMetadata { metadata, is_cancelled };
+    pub(super) fn source(&self, source: &Source, headers: HeaderMap) -> Result<(ReplicaChannel, CancelCopy), Status> {
+        let (connection, metadata) = (self.connection(source, Purpose::Data)?, self.metadata(Arc::new(headers), None));
+        let calls = CallsInProgress::new(&self.address(source)?);
+        let cancel = CancelCopy { calls: calls.clone(), abandoned: metadata.abandoned.clone() };
         Ok((InterceptedService::new(connection.ending_with(calls), metadata), cancel))
     }
 
-    fn metadata(claim: &Claim, call: &CallMetadata, versions: Option<(&str, &str)>) -> MetadataMap {
-        let mut metadata = MetadataMap::new();
-        claim.attach(&mut metadata);
-        let (after, version) = versions.unzip();
-        let texts = [
-            (PRIMARY_LOG_KEY, Some(&*call.primary_log)),
-            (PATH, Some(&*call.path)),
-            (REQUEST_ID, Some(&*call.request_id)),
-            (AFTER, after),
-            (VERSION, version),
-        ];
-        for (key, text) in texts {
-            if let Some(text) = text.filter(|text| !text.is_empty()) {
-                metadata.insert(key, encoded(text));
+    /// Pings a node, and returns when it has not responded for this long.
+    pub(super) async fn until_silent(&self, node: &Source, patience: Duration) {
+        sleep(PING_INTERVAL).await;
+        let responds = async || loop {
+            let Ok(connection) = self.connection(node, Purpose::Pings) else { return std::future::pending().await };
+            // A status of the node itself has no source: a refusal is a response, too.
+            if !fencing::report(connection, patience * 2).await.is_err_and(|status| status.source().is_some()) {
+                return;
             }
+            sleep(PING_INTERVAL).await;
+        };
+        let mut limit = Instant::now() + patience;
+        while timeout_at(limit, responds()).await.is_ok() {
+            limit = Instant::now() + patience;
+            sleep(PING_INTERVAL).await;
         }
-        if versions.is_some() {
-            metadata.insert("grpc-timeout", encoded(&format!("{}m", REPLICA_WITHIN.as_millis())));
-        }
-        metadata
+        self.reconnect(node);
+    }
+
+    /// Lets later calls use new connections, after a timeout. The node may have another address, and TCP backs off for long after a
+    /// partition.
+    pub(super) fn reconnect(&self, node: &Source) {
+        let Ok(address) = self.address(node) else { return };
+        self.open().retain(|(known, _), (_, opened)| *known != address || opened.elapsed() < REPLACED_AFTER);
+    }
+
+    fn metadata(&self, headers: Arc<HeaderMap>, deadline: Option<Instant>) -> ReplicaMetadata {
+        ReplicaMetadata { headers, signer: self.signer.get().cloned(), deadline, abandoned: Abandoned::default() }
     }
 
     fn address(&self, of: &Source) -> Result<NodeAddress, Status> {
@@ -199,28 +171,30 @@ impl Peers {
         address.map_err(|error| unusable(of, &error))
     }
 
-    fn connection(&self, to: &Source) -> Result<Connection, Status> {
-        let address = self.address(to)?;
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = open.get(&address) {
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn connection(&self, to: &Source, purpose: Purpose) -> Result<Connection, Status> {
+        let key = (self.address(to)?, purpose);
+        let mut open = self.open();
+        if let Some((known, _)) = open.get(&key) {
             return Ok(known.clone());
         }
-        let connection = self.transport.connection(&address, None).map_err(|error| unusable(to, &error))?;
+        let connection = self.transport.connection(&key.0, None).map_err(|error| unusable(to, &error))?;
         if open.len() >= OPEN_MAX {
             open.clear();
         }
-        open.insert(address, connection.clone());
+        open.insert(key, (connection.clone(), Instant::now()));
+        drop(open);
+        if purpose == Purpose::Data {
+            // Connected later, pings could reach the node's new address while the data waits at its old one.
+            tokio::spawn(fencing::report(self.connection(to, Purpose::Pings)?, PING_INTERVAL));
+        }
         Ok(connection)
     }
 }
 
-fn unusable(source: &Source, error: &dyn std::fmt::Display) -> Status {
+fn unusable(source: &Source, error: &dyn fmt::Display) -> Status {
     Status::invalid_argument(format!("the address {:?} of {} cannot be used: {error}", source.target, source.storage))
-}
-
-/// Asks a replica to take over the data of `source`.
-pub(super) async fn catch_up(channel: ReplicaChannel, path: &str, source: Source) -> Result<(), Status> {
-    let repository = RepositoryMessage { path: path.to_owned(), ..RepositoryMessage::default() };
-    let request = CatchUpRequest { repository: Some(repository), source: Some(source), generation: 0 };
-    NodeClient::new(channel).catch_up(request).await.map(drop)
 }

@@ -1,14 +1,25 @@
-//! Lets a replica answer reads only when it has the data of the current primary.
+//! The layer behind the fence: lets a replica serve reads only when it has the data of the current primary, and tells writes whether their
+//! request has arrived whole.
 
-use super::{peers::CallMetadata, refusal::Refusal, storage_node::StorageNode};
+use super::{metadata::CallMetadata, refusal::Refusal, storage_node::StorageNode};
 use crate::{
-    fencing::EpochGuard,
+    fencing::{EpochGuard, declared_kind},
     rules::health::error_tracker::Traffic,
-    transport::{ByName, MethodClassifier as _},
+    transport::{ByName, MethodClassifier as _, grpc::grpc_timeout},
 };
 use futures_util::future::{Either, Ready, ready};
-use std::task::{Context, Poll};
-use tonic::Status;
+use http_body::{Frame, SizeHint};
+use std::{
+    any::Any,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll},
+};
+use tokio::time::Instant;
+use tonic::{Status, body::Body, codegen::Bytes};
 
 /// The layer behind the fence. Created by [`StorageNode::layer`].
 #[derive(Debug, Clone)]
@@ -42,6 +53,7 @@ impl<S: tonic::server::NamedService> tonic::server::NamedService for ReadService
 impl<S, B, R> tower::Service<http::Request<B>> for ReadService<S>
 where
     S: tower::Service<http::Request<B>, Response = http::Response<R>>,
+    B: 'static,
     R: Default,
 {
     type Response = S::Response;
@@ -52,11 +64,71 @@ where
         self.inner.poll_ready(cx)
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        match self.node.refuse_read(&request) {
-            None => Either::Left(self.inner.call(request)),
-            Some(status) => Either::Right(ready(Ok(status.into_http()))),
+    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
+        let path = request.uri().path();
+        let is_own = path.starts_with("/quorate.node.v1.") || path.starts_with("/quorate.fence.v1.");
+        match declared_kind(request.headers()).or_else(|| ByName.classify(path)).filter(|_| !is_own) {
+            Some(Traffic::Read) => {
+                if let Some(status) = self.node.refuse_read(&request) {
+                    return Either::Right(ready(Ok(status.into_http())));
+                }
+            }
+            Some(Traffic::Write) => Arrival::record(&mut request),
+            None => {}
         }
+        Either::Left(self.inner.call(request))
+    }
+}
+
+/// Request extension of a write.
+#[derive(Clone, Default)]
+pub(super) struct Arrival {
+    /// The client's deadline.
+    pub(super) deadline: Option<Instant>,
+    is_broken: Arc<AtomicBool>,
+}
+
+impl Arrival {
+    fn record<B: 'static>(request: &mut http::Request<B>) {
+        let deadline = grpc_timeout(request.headers()).and_then(|timeout| Instant::now().checked_add(timeout));
+        let arrival = Arrival { deadline, is_broken: Arc::default() };
+        if let Some(body) = (request.body_mut() as &mut dyn Any).downcast_mut::<Body>() {
+            *body = Body::new(WatchedBody { inner: std::mem::take(body), arrival: arrival.clone() });
+        }
+        request.extensions_mut().insert(arrival);
+    }
+
+    /// Fails if the request has broken off.
+    pub(super) fn ensure_whole(&self) -> Result<(), Status> {
+        if self.is_broken.load(Ordering::Acquire) { Err(broken_off()) } else { Ok(()) }
+    }
+}
+
+/// Not CANCELLED, which tonic shows to a service as the regular end of a request stream.
+fn broken_off() -> Status {
+    Status::aborted("the request broke off before its end")
+}
+
+struct WatchedBody {
+    inner: Body,
+    arrival: Arrival,
+}
+
+impl http_body::Body for WatchedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.inner).poll_frame(cx).map_err(|_| {
+            self.arrival.is_broken.store(true, Ordering::Release);
+            broken_off()
+        })
+    }
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
     }
 }
 
@@ -64,12 +136,9 @@ impl StorageNode {
     /// Refuses a read if this replica may have writes of a former primary that never counted, and catches up in the background.
     fn refuse_read<B>(&self, request: &http::Request<B>) -> Option<Status> {
         let guard = request.extensions().get::<EpochGuard>().filter(|guard| guard.adoption_due())?;
-        if ByName.classify(request.uri().path()) != Some(Traffic::Read) {
-            return None;
-        }
-        let call = CallMetadata::of(request.headers());
+        let call = CallMetadata::of(request.headers().clone());
         if let Some(address) = &call.primary
-            && !self.inner.replica(guard.repository()).is_copying()
+            && self.inner.replica(guard.repository()).may_copy()
         {
             let source = self.inner.peers.primary(guard.claim(), address);
             let (node, guard) = (self.clone(), guard.clone());

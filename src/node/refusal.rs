@@ -16,6 +16,10 @@ pub(super) enum Refusal {
     TooFewReplicas,
     /// Writes are held back while the primary is moved or copied from.
     Held,
+    /// Earlier changes of the repository take too long.
+    Busy,
+    /// The version of the data could not be removed from the disk.
+    DiskFailed,
     /// The replica may have writes of a former primary that never counted.
     NotCaughtUp,
 }
@@ -32,6 +36,8 @@ impl Refusal {
                 (Code::Unavailable, "TOO_FEW_REPLICAS", "too few replicas have the latest data to apply the write")
             }
             Refusal::Held => (Code::Unavailable, "HELD", "writes are held back for a moment"),
+            Refusal::Busy => (Code::Unavailable, "HELD", "earlier changes of this repository take too long"),
+            Refusal::DiskFailed => (Code::Unavailable, "HELD", "the node's disk failed"),
             Refusal::NotCaughtUp => {
                 (Code::Unavailable, "NOT_CAUGHT_UP", "this replica has yet to catch up with the new primary")
             }

@@ -3,19 +3,26 @@
 use super::{
     copies::Copies,
     generated::node_server::NodeServer,
-    peers::{self, CallMetadata, Peers, ReplicaChannel},
+    metadata,
+    peers::{Peers, ReplicaChannel},
     reads::ReadLayer,
-    refusal::{Refusal, not_applied},
-    replica::{Data, InStep, Replica, new_version},
+    refusal::Refusal,
+    replica::{Data, Replica},
     versions::Versions,
 };
 use crate::{
-    fencing::{EpochGuard, EpochStore, EpochStoreError, FenceLayer, FileEpochStore},
+    config::Secret,
+    fencing::{EpochGuard, EpochStore, EpochStoreError, FenceLayer, FileEpochStore, TokenCheck},
     rules::ids::{RepositoryId, Storage},
     support::blocking,
-    transport::{DialOptions, grpc::GrpcTransport},
+    transport::{
+        DialOptions,
+        grpc::{
+            GrpcTransport,
+            auth::{Signer, Verifier, system_clock},
+        },
+    },
 };
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{
     collections::{HashMap, HashSet},
     fmt, io,
@@ -23,18 +30,12 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
-use tokio::{
-    sync::OwnedMutexGuard,
-    task::JoinError,
-    time::{Instant, sleep, timeout},
-};
-use tonic::{Request, Response, Status, service::Routes};
+use tokio::{task::JoinError, time::sleep};
+use tonic::{Request, Status, service::Routes};
 use tower::layer::util::Stack;
 
-/// How long a write waits until enough replicas have caught up.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
-/// How much longer it waits for the other replicas.
-const SLOWER_BY: Duration = Duration::from_millis(50);
+/// Maximum difference between the time of a signature and this node's clock.
+const TOKEN_WINDOW: Duration = Duration::from_secs(300);
 /// Maximum pause before the next attempt to connect to a replica.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a repository must be quiet before its version is stored.
@@ -72,13 +73,13 @@ pub trait ReplicaData: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct StorageNode {
     pub(super) inner: Arc<Inner>,
+    fence: FenceLayer,
 }
 
 pub(super) struct Inner {
     pub(super) me: Storage,
-    fence: FenceLayer,
     pub(super) service: Arc<dyn ReplicaData>,
-    pub(super) peers: Peers,
+    pub(super) peers: Arc<Peers>,
     versions: Arc<Versions>,
     replicas: Mutex<HashMap<RepositoryId, Replica>>,
     /// Repositories whose versions are not on disk.
@@ -148,102 +149,41 @@ impl StorageNode {
         let fence = FenceLayer::new(me.clone(), epochs);
         let opened = Versions::open(versions.clone());
         let versions = Arc::new(opened.map_err(|error| failed("opened", &versions, error))?);
-        let (peers, replicas, unstored) = (Peers::new(transport, tls), Mutex::default(), Mutex::default());
-        let inner = Arc::new(Inner { me, fence, service, peers, versions, replicas, unstored });
+        let (peers, replicas, unstored) = (Arc::new(Peers::new(transport, tls)), Mutex::default(), Mutex::default());
+        let inner = Arc::new(Inner { me, service, peers, versions, replicas, unstored });
         tokio::spawn(store_versions(Arc::downgrade(&inner)));
-        Ok(Self { inner })
+        Ok(Self { inner, fence })
+    }
+
+    /// Refuses calls that are not signed with this token, and signs this node's calls to the others. Supervisors have it as the `token`
+    /// of each node. Call it once, before [`layer`](StorageNode::layer) and [`services`](StorageNode::services). An empty token is none.
+    #[must_use]
+    pub fn with_token(self, token: &Secret) -> Self {
+        let Some(signer) = Signer::new(token, system_clock()) else { return self };
+        self.inner.peers.signer.get_or_init(|| Arc::new(signer));
+        let verifier = Verifier::new(token);
+        let check: TokenCheck = Arc::new(move |signature| {
+            verifier.verify_signature(signature, TOKEN_WINDOW).map_err(|why| why.to_string())
+        });
+        Self { fence: self.fence.token(check), inner: self.inner }
     }
 
     /// The layer in front of all services of the server: the fence, and a check that lets only up-to-date replicas answer reads.
     #[must_use]
     pub fn layer(&self) -> Stack<ReadLayer, FenceLayer> {
-        Stack::new(ReadLayer::new(self.clone()), self.inner.fence.clone())
+        Stack::new(ReadLayer::new(self.clone()), self.fence.clone())
     }
 
     /// The services that supervisors and other nodes call. Add them to the same server.
     #[must_use]
     pub fn services(&self) -> Routes {
-        Routes::new(self.inner.fence.server()).add_service(NodeServer::new(Copies(self.clone())))
+        Routes::new(self.fence.server()).add_service(NodeServer::new(Copies(self.clone())))
     }
 
     /// The repository of a call.
     pub fn repository<M>(request: &Request<M>) -> Result<StoredRepository, Status> {
-        let path = CallMetadata::of(request.metadata().as_ref()).path;
+        let path = metadata::path(request.metadata().as_ref());
         Ok(StoredRepository { id: EpochGuard::of(request)?.repository(), path })
-    }
-
-    /// Applies a write, on the primary and on the replicas: the service's method does nothing else.
-    ///
-    /// `apply` changes this node's data, and is on disk when it returns. If it fails, it must have changed nothing. On the primary
-    /// `forward` then calls the same method of each replica. Once `apply` has begun, the write runs to its end, even if the client gives
-    /// up.
-    pub async fn write<M, R, T, A, F>(
-        &self,
-        request: Request<M>,
-        apply: impl FnOnce(StoredRepository, M) -> A + Send + 'static,
-        forward: impl Fn(ReplicaChannel, M) -> F + Send + 'static,
-    ) -> Result<Response<R>, Status>
-    where
-        M: Clone + Send + 'static,
-        R: Default + Send + 'static,
-        T: Send + 'static,
-        A: Future<Output = Result<R, Status>> + Send + 'static,
-        F: Future<Output = Result<T, Status>> + Send + 'static,
-    {
-        let guard = EpochGuard::of(&request)?;
-        let (metadata, _, message) = request.into_parts();
-        let call = CallMetadata::of(metadata.as_ref());
-        let repository = StoredRepository { id: guard.repository(), path: call.path.clone() };
-        let (inner, replica) = (Arc::clone(&self.inner), self.inner.replica(guard.repository()));
-        if let Some((after, version)) = call.versions {
-            if guard.is_primary() {
-                // It would count this node twice.
-                return Err(Status::invalid_argument(
-                    "a write was forwarded to its own primary: check the nodes' addresses",
-                ));
-            }
-            let data = Arc::clone(&replica.data).lock_owned().await;
-            let apply = || apply(repository, message);
-            return ended(
-                tokio::spawn(async move { inner.apply_forwarded(&guard, data, &after, version, apply).await }).await,
-            );
-        }
-        if call.copies.is_none() && call.primary.is_some() {
-            // The router would not have the database acknowledge it, so it could be lost.
-            return Err(Status::failed_precondition(
-                "the router takes this method for a read because of its name: add it to `writes` in the table `router`",
-            ));
-        }
-        if !guard.is_primary() {
-            return Err(Refusal::NotPrimary.at(&inner.me));
-        }
-        let mut in_step = Arc::clone(&replica.writes).lock_owned().await;
-        let write = async move {
-            inner.prepare(&guard, &replica, &call, &mut in_step).await?;
-            let mut data = Arc::clone(&replica.data).lock_owned().await;
-            // The call may have waited, and nothing was changed yet.
-            guard.check().map_err(|status| not_applied(status, &inner.me))?;
-            let (after, version) = (data.named(), new_version());
-            let own = message.clone();
-            let reply = inner.change(guard.repository(), &mut data, version.clone(), || apply(repository, own)).await?;
-            drop(data);
-            // The process may have been frozen. Then the write must not count.
-            guard.check()?;
-            let mut sent = Vec::new();
-            for replica in &call.replicas {
-                if let Ok(channel) = inner.peers.channel(replica, guard.claim(), &call, Some((&after, &version))) {
-                    sent.push((replica.storage.clone(), forward(channel, message.clone())));
-                }
-            }
-            in_step.forward(sent).await;
-            let applied = call.replicas.iter().map(|replica| &*replica.storage);
-            let applied = applied.filter(|storage| in_step.storages.contains(*storage));
-            let mut reply = Response::new(reply);
-            let applied = peers::applied([inner.me.as_str()].into_iter().chain(applied));
-            reply.metadata_mut().insert(peers::APPLIED, applied);
-            Ok(reply)
-        };
-        ended(tokio::spawn(write).await)
     }
 }
 
@@ -262,56 +202,6 @@ impl Inner {
         replicas.entry(repository).or_insert_with(|| Replica::new(self.versions.get(repository))).clone()
     }
 
-    /// Applies a write that the primary forwarded.
-    async fn apply_forwarded<R, A>(
-        &self,
-        guard: &EpochGuard,
-        mut data: OwnedMutexGuard<Data>,
-        after: &str,
-        version: String,
-        apply: impl FnOnce() -> A,
-    ) -> Result<Response<R>, Status>
-    where
-        R: Default,
-        A: Future<Output = Result<R, Status>>,
-    {
-        guard.check()?;
-        if data.version.as_ref() == Some(&version) {
-            // Applied already. Only the first answer counts for the client.
-            return Ok(Response::new(R::default()));
-        }
-        if data.version.as_deref() != Some(after) {
-            return Err(Refusal::OutdatedReplica.at(&self.me));
-        }
-        let reply = self.change(guard.repository(), &mut data, version, apply).await?;
-        guard.check()?;
-        if guard.adoption_due() {
-            // This replica had the primary's data, so nothing has to be copied.
-            guard.adopted().await?;
-        }
-        Ok(Response::new(reply))
-    }
-
-    /// Runs the service's function that changes the data, which has this version afterwards.
-    async fn change<R, A>(
-        &self,
-        repository: RepositoryId,
-        data: &mut Data,
-        version: String,
-        apply: impl FnOnce() -> A,
-    ) -> Result<R, Status>
-    where
-        A: Future<Output = Result<R, Status>>,
-    {
-        self.forget_version(repository, data).await?;
-        // A function that panics leaves the data without a version.
-        let before = data.version.take();
-        let applied = apply().await;
-        data.version = if applied.is_ok() { Some(version) } else { before };
-        data.changed = Instant::now();
-        applied
-    }
-
     /// Removes the version from the disk before the data changes. Otherwise it would be taken for that of the new data after a crash.
     pub(super) async fn forget_version(&self, repository: RepositoryId, data: &mut Data) -> Result<(), Status> {
         if data.is_stored {
@@ -319,71 +209,12 @@ impl Inner {
             let stored = blocking::elsewhere(move || versions.set(&[(repository, None)])).await;
             stored.map_err(io::Error::other).flatten().map_err(|error| {
                 tracing::error!(%error, "the version of the data could not be removed");
-                Status::unavailable("the node's disk failed")
+                Refusal::DiskFailed.at(&self.me)
             })?;
             data.is_stored = false;
         }
         lock(&self.unstored).insert(repository);
         Ok(())
-    }
-
-    /// Makes sure that enough replicas have the same data as this node before it changes.
-    async fn prepare(
-        &self,
-        guard: &EpochGuard,
-        replica: &Replica,
-        call: &CallMetadata,
-        in_step: &mut InStep,
-    ) -> Result<(), Status> {
-        guard.check().map_err(|status| not_applied(status, &self.me))?;
-        if guard.is_held() {
-            return Err(Refusal::Held.at(&self.me));
-        }
-        if in_step.epoch != Some(guard.epoch()) {
-            // A copy for an earlier primary must not replace data that has changed since.
-            drop(replica.no_copy(guard.epoch()).await);
-            in_step.epoch = Some(guard.epoch());
-            in_step.storages.clear();
-        }
-        let has = |in_step: &InStep| {
-            1 + call.replicas.iter().filter(|replica| in_step.storages.contains(&replica.storage)).count()
-        };
-        let copies = call.copies.unwrap_or(1);
-        if has(in_step) >= copies {
-            return Ok(());
-        }
-        if let Some(address) = &call.primary {
-            let source = self.peers.primary(guard.claim(), address);
-            let missing = call.replicas.iter().filter(|replica| !in_step.storages.contains(&replica.storage));
-            let mut asked: FuturesUnordered<_> = missing
-                .filter_map(|replica| {
-                    let channel = self.peers.channel(replica, guard.claim(), call, None).ok()?;
-                    let answer = peers::catch_up(channel, &call.path, source.clone());
-                    Some(async { (replica.storage.clone(), answer.await.is_ok()) })
-                })
-                .collect();
-            let enough = async {
-                while has(in_step) < copies
-                    && let Some((storage, has_caught_up)) = asked.next().await
-                {
-                    if has_caught_up {
-                        in_step.storages.insert(storage);
-                    }
-                }
-            };
-            // The copies go on after that.
-            let _ = timeout(CAUGHT_UP_WITHIN, enough).await;
-            // A replica that is only a little slower would otherwise miss this write.
-            let _ = timeout(SLOWER_BY, async {
-                while let Some((storage, has_caught_up)) = asked.next().await {
-                    if has_caught_up {
-                        in_step.storages.insert(storage);
-                    }
-                }
-            })
-            .await;
-        }
-        if has(in_step) < copies { Err(Refusal::TooFewReplicas.at(&self.me)) } else { Ok(()) }
     }
 
     /// Stores the versions of repositories that have been quiet for this long. Nothing changes their data meanwhile.
@@ -402,8 +233,9 @@ impl Inner {
             if changes.is_empty() {
                 continue;
             }
-            self.versions.set(&changes)?;
+            // After a failure they may be on disk, too.
             held.iter_mut().for_each(|data| data.is_stored = true);
+            self.versions.set(&changes)?;
             let mut unstored = lock(&self.unstored);
             changes.iter().for_each(|(id, _)| _ = unstored.remove(id));
         }
@@ -434,4 +266,40 @@ async fn store_versions(node: Weak<Inner>) {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct NoData;
+
+    #[tonic::async_trait]
+    impl ReplicaData for NoData {
+        async fn catch_up(&self, _: &StoredRepository, _: ReplicaChannel) -> Result<(), Status> {
+            Ok(())
+        }
+        async fn remove(&self, _: &StoredRepository) -> Result<(), Status> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_version_that_reached_the_disk_despite_an_error_is_removed_before_the_data_changes() {
+        let (folder, id) = (tempfile::tempdir().unwrap(), RepositoryId(1));
+        let node = StorageNode::open("g1".parse().unwrap(), folder.path().join("epochs"), Arc::new(NoData)).unwrap();
+        let change = async || {
+            let mut data = node.inner.replica(id).data.lock_owned().await;
+            node.inner.forget_version(id, &mut data).await.unwrap();
+            data.version = Some("a".to_owned());
+        };
+        change().await;
+        let obstacle = folder.path().join("epochs.versions.new");
+        std::fs::create_dir(&obstacle).unwrap();
+        node.inner.versions.grow();
+        node.inner.store_quiet(Duration::ZERO).unwrap_err();
+        std::fs::remove_dir(&obstacle).unwrap();
+        change().await;
+        assert_eq!(Versions::open(folder.path().join("epochs.versions")).unwrap().get(id), None, "as after a crash");
+    }
 }

@@ -1,6 +1,6 @@
 //! Replication by the nodes themselves.
 
-use super::{CatchUpRequest, RemoveRequest, Repository, Source, generated::node_client::NodeClient, peers};
+use super::{CatchUpRequest, RemoveRequest, Repository, Source, generated::node_client::NodeClient, metadata};
 use crate::{
     fencing,
     replication::{NoNodeProtocol, Removal, ReplicaTransfer, Replication, TransferError, TransferFuture},
@@ -17,7 +17,7 @@ impl ReplicaTransfer<NodeChannel> for NodeTransfer {
     fn transfer(&self, replication: Replication<NodeChannel>) -> TransferFuture<'_> {
         Box::pin(async move {
             let primary = replication.primary().ok_or("the repository has no primary yet")?;
-            let log = replication.primary_log.as_ref().map(|log| peers::encoded(log.as_str()));
+            let log = replication.primary_log.as_ref().map(|log| metadata::encoded(log.as_str()));
             let source = replication.active_primary.unwrap_or(replication.source);
             let Replication { virtual_storage, relative_path, replica_path, generation, target, .. } = replication;
             let mut request = Request::new(CatchUpRequest {

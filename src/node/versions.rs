@@ -27,6 +27,8 @@ struct Log {
     file: File,
     lines: usize,
     known: HashMap<RepositoryId, String>,
+    /// Whether a change has failed. The file may then end within a line, or no longer be the one under the path.
+    is_damaged: bool,
 }
 
 impl Versions {
@@ -39,17 +41,19 @@ impl Versions {
         let text = String::from_utf8_lossy(&bytes);
         let mut known = HashMap::new();
         for line in text.split_inclusive('\n') {
-            // An incomplete or damaged line only costs a copy. It must not leave an older version in force.
-            let Some((repository, version)) = line.trim_end().split_once(' ') else { continue };
-            let Ok(repository) = repository.parse().map(RepositoryId) else { continue };
-            if line.ends_with('\n') && version != NONE {
-                known.insert(repository, version.to_owned());
-            } else {
-                known.remove(&repository);
+            // An incomplete or damaged line only costs copies. It must not leave an older version in force.
+            let (repository, version) = line.trim_end().split_once(' ').unwrap_or_default();
+            match repository.parse().map(RepositoryId) {
+                Ok(repository) if !line.ends_with('\n') || version == NONE => drop(known.remove(&repository)),
+                Ok(repository) if !version.contains(' ') => drop(known.insert(repository, version.to_owned())),
+                // A change that is cut short was not reported as stored.
+                Err(_) if !line.ends_with('\n') => {}
+                // The line may hide a change of any repository.
+                Ok(_) | Err(_) => known.clear(),
             }
         }
         let file = replaced(&path, &known)?;
-        let log = Mutex::new(Log { file, lines: known.len(), known });
+        let log = Mutex::new(Log { file, lines: known.len(), known, is_damaged: false });
         Ok(Self { path, log })
     }
 
@@ -57,12 +61,16 @@ impl Versions {
         self.log().known.get(&repository).cloned()
     }
 
-    /// Stores that the data has a version now, or none. One fsync for all of them.
+    /// Stores that the data has a version now, or none. One fsync for all of them. After an error the disk may have any of the
+    /// changes.
     pub(super) fn set(&self, changes: &[(RepositoryId, Option<String>)]) -> io::Result<()> {
         let line = |(repository, version): &(RepositoryId, Option<String>)| {
             format!("{repository} {}\n", version.as_deref().unwrap_or(NONE))
         };
         let mut log = self.log();
+        if std::mem::replace(&mut log.is_damaged, true) {
+            log.rewrite(&self.path)?;
+        }
         log.file.write_all(changes.iter().map(line).collect::<String>().as_bytes())?;
         log.file.sync_data()?;
         log.lines = log.lines.saturating_add(changes.len());
@@ -73,14 +81,28 @@ impl Versions {
             };
         }
         if log.lines > log.known.len().saturating_mul(2).saturating_add(COMPACT_SLACK) {
-            log.file = replaced(&self.path, &log.known)?;
-            log.lines = log.known.len();
+            log.rewrite(&self.path)?;
         }
+        log.is_damaged = false;
         Ok(())
+    }
+
+    /// Makes the next change rewrite the file after it was appended.
+    #[cfg(test)]
+    pub(super) fn grow(&self) {
+        self.log().lines = usize::MAX;
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Log {
+    fn rewrite(&mut self, path: &Path) -> io::Result<()> {
+        self.file = replaced(path, &self.known)?;
+        self.lines = self.known.len();
+        Ok(())
     }
 }
 
@@ -120,6 +142,31 @@ mod tests {
         // A power loss cuts the last line.
         fs::write(&path, "1 a\n2 b\n1 c").unwrap();
         assert_eq!(Versions::open(path).unwrap().get(ONE), None, "an older version must not return");
+    }
+
+    #[test]
+    fn a_change_after_a_failed_one_is_not_lost_in_its_remains() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("epochs.versions");
+        let versions = Versions::open(path.clone()).unwrap();
+        versions.set(&[(ONE, version("a")), (RepositoryId(3), version("c"))]).unwrap();
+        // The disk is full after the first byte.
+        let mut working = std::mem::replace(&mut versions.log().file, File::open(&path).unwrap());
+        versions.set(&[(RepositoryId(2), version("b"))]).unwrap_err();
+        working.write_all(b"2").unwrap();
+        versions.log().file = working;
+        versions.set(&[(ONE, None)]).unwrap();
+        let versions = Versions::open(path).unwrap();
+        assert_eq!((versions.get(ONE), versions.get(RepositoryId(3))), (None, version("c")));
+    }
+
+    #[test]
+    fn a_damaged_line_leaves_no_earlier_version_in_force() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("epochs.versions");
+        fs::write(&path, "1 a\n2 b1 -\n3 c\n").unwrap();
+        let versions = Versions::open(path).unwrap();
+        assert_eq!([1, 2, 3].map(|id| versions.get(RepositoryId(id))), [None, None, version("c")]);
     }
 
     #[test]

@@ -274,6 +274,17 @@ pub trait Transport: Send + Sync + 'static {
         let _ = (connection, primary, lasting);
         Box::pin(std::future::ready(false))
     }
+    /// Like [`hold_writes`](Transport::hold_writes), because the primary is about to be moved: writes that have begun run to their
+    /// end. Returns the time since the last one ended, zero while one runs. `None`, the default: the node does not say.
+    fn drain_writes<'a>(
+        &'a self,
+        connection: &'a Self::Connection,
+        primary: &'a Primary,
+        lasting: Duration,
+    ) -> BoxFuture<'a, Option<Duration>> {
+        let _ = (connection, primary, lasting);
+        Box::pin(std::future::ready(None))
+    }
     /// Tells a node that it has a generation which another replica missed. Returns whether the node has recorded that on
     /// disk. Default: nodes record nothing.
     fn record_write<'a>(

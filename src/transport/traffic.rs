@@ -62,8 +62,8 @@ impl<F: Fn(&str) -> Option<Traffic> + Send + Sync> MethodClassifier for F {
 
 /// The default classifier, by the first word of the method's name.
 ///
-/// Methods that begin with one of [`ByName::READS`] read, all others write. Calls of `grpc.*` services (health,
-/// reflection) are not traffic. This is a guess: it takes Gitaly's `SSHUploadPack` for a write. Use your own classifier
+/// Methods that begin with one of [`ByName::READS`] read, all others write. Health checks and reflection
+/// are not traffic. This is a guess: it takes Gitaly's `SSHUploadPack` for a write. Use your own classifier
 /// if you have the services' descriptors.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ByName;
@@ -76,10 +76,14 @@ impl ByName {
     ];
 }
 
+/// The services that are about a server, and not about its data.
+const STANDARD_SERVICES: [&str; 3] =
+    ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
+
 impl MethodClassifier for ByName {
     fn classify(&self, path: &str) -> Option<Traffic> {
         let (service, method) = path.strip_prefix('/').unwrap_or(path).rsplit_once('/')?;
-        if service.starts_with("grpc.") {
+        if STANDARD_SERVICES.contains(&service) {
             return None;
         }
         // The word must be complete: `Getaway` does not begin with `Get`.
@@ -104,6 +108,8 @@ mod tests {
             ("/my.Store/PutObject", Some(Traffic::Write)),
             ("/my.Store/IssueToken", Some(Traffic::Write)),
             ("/grpc.health.v1.Health/Check", None),
+            ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", None),
+            ("/grpc.examples.Store/Put", Some(Traffic::Write)),
             ("no path at all", None),
         ] {
             assert_eq!(ByName.classify(path), kind, "{path}");

@@ -11,6 +11,8 @@ mod removed;
 mod repeats;
 mod schedule;
 mod source;
+#[cfg(feature = "grpc")]
+mod write_times;
 
 pub use copied::{CopyRefusal, check_copy};
 pub use leases::Leases;
@@ -19,6 +21,8 @@ pub use removed::{RemovalRefusal, RemovalScope, check_removal};
 pub use repeats::{Repeats, WRITES_HELD};
 pub use schedule::{Next, ReplicationSchedule, Scan};
 pub use source::may_be_ahead;
+#[cfg(feature = "grpc")]
+pub(crate) use write_times::WriteTimes;
 
 use std::time::Duration;
 

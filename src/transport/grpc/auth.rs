@@ -4,7 +4,8 @@
 //! The secret is never sent, and a signature is valid for half a minute. It covers only the time, not the call, so an
 //! eavesdropper can reuse it for that long. Use it on a trusted network or with TLS. Praefect has the same limitation.
 //!
-//! Storage nodes check signatures with a [`Verifier`], an interceptor for any tonic service.
+//! Storage nodes check signatures with a [`Verifier`], an interceptor for any tonic service. The node libraries read the same signature
+//! from `quorate-token`, which leaves `authorization` to the service's clients.
 
 use crate::config::Secret;
 use aws_lc_rs::hmac;
@@ -42,30 +43,48 @@ fn key(secret: &Secret) -> Option<hmac::Key> {
 }
 
 #[derive(Clone)]
-pub(super) struct Signer {
+pub(crate) struct Signer {
     key: hmac::Key,
     clock: WallClock,
 }
 
 impl Signer {
     /// `None` for an empty secret, which would protect nothing.
-    pub(super) fn new(token: &Secret, clock: WallClock) -> Option<Self> {
+    pub(crate) fn new(token: &Secret, clock: WallClock) -> Option<Self> {
         Some(Self { key: key(token)?, clock })
     }
 
-    /// A new signature. Never `None`, because it consists of hexadecimal digits and dots.
-    pub(super) fn header(&self) -> Option<http::HeaderValue> {
+    pub(crate) fn sign(&self) -> Signature {
         let now = unix_seconds(&self.clock).to_string();
-        let mut value = format!("Bearer {VERSION}.");
+        let mut value = format!("{VERSION}.");
         for byte in hmac::sign(&self.key, now.as_bytes()).as_ref() {
             let _ = write!(value, "{byte:02x}");
         }
         value.push('.');
         value.push_str(&now);
-        let mut header = http::HeaderValue::try_from(value).ok()?;
-        header.set_sensitive(true);
-        Some(header)
+        Signature(value)
     }
+}
+
+/// Hexadecimal digits and dots, so it is always a valid header.
+pub(crate) struct Signature(String);
+
+impl Signature {
+    /// The value of `quorate-token`.
+    pub(crate) fn token(&self) -> Option<http::HeaderValue> {
+        sensitive(&self.0)
+    }
+
+    /// The value of `authorization`.
+    pub(super) fn bearer(&self) -> Option<http::HeaderValue> {
+        sensitive(&format!("Bearer {}", self.0))
+    }
+}
+
+fn sensitive(text: &str) -> Option<http::HeaderValue> {
+    let mut header = http::HeaderValue::try_from(text).ok()?;
+    header.set_sensitive(true);
+    Some(header)
 }
 
 /// Why a call was rejected.
@@ -143,13 +162,18 @@ impl Verifier {
         let header = metadata.get(http::header::AUTHORIZATION.as_str()).ok_or(AuthError::Missing)?;
         let header = header.to_str().map_err(|_| AuthError::Malformed)?;
         let (scheme, credentials) = header.split_once(' ').ok_or(AuthError::Malformed)?;
-        let mut parts = credentials.trim_start().splitn(3, '.');
-        let (Some(version), Some(signature), Some(signed)) = (parts.next(), parts.next(), parts.next()) else {
-            return Err(AuthError::Malformed);
-        };
         if !scheme.eq_ignore_ascii_case("bearer") {
             return Err(AuthError::Malformed);
         }
+        self.verify_signature(credentials.trim_start(), WINDOW)
+    }
+
+    /// Checks a signature whose time may differ from the clock by `window`.
+    pub(crate) fn verify_signature(&self, credentials: &str, window: Duration) -> Result<(), AuthError> {
+        let mut parts = credentials.splitn(3, '.');
+        let (Some(version), Some(signature), Some(signed)) = (parts.next(), parts.next(), parts.next()) else {
+            return Err(AuthError::Malformed);
+        };
         if version != VERSION {
             return Err(AuthError::WrongVersion);
         }
@@ -158,10 +182,10 @@ impl Verifier {
         hmac::verify(key, signed.as_bytes(), &signature).map_err(|_| AuthError::WrongSignature)?;
         let signed: u64 = signed.parse().map_err(|_| AuthError::NoTimestamp)?;
         let now = unix_seconds(&self.clock);
-        if now.saturating_sub(signed) > WINDOW.as_secs() {
+        if now.saturating_sub(signed) > window.as_secs() {
             return Err(AuthError::TooOld);
         }
-        if signed.saturating_sub(now) > WINDOW.as_secs() {
+        if signed.saturating_sub(now) > window.as_secs() {
             return Err(AuthError::TooNew);
         }
         Ok(())

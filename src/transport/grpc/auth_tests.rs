@@ -6,7 +6,7 @@ fn at(seconds: u64) -> WallClock {
 
 fn signed(secret: &str, seconds: u64) -> String {
     let signer = Signer::new(&Secret::new(secret), at(seconds)).unwrap();
-    signer.header().unwrap().to_str().unwrap().to_owned()
+    signer.sign().bearer().unwrap().to_str().unwrap().to_owned()
 }
 
 fn verify(authorization: Option<&str>, seconds: u64) -> Result<(), AuthError> {
@@ -22,7 +22,7 @@ fn a_signature_is_the_hmac_of_the_time() {
     // Known answer: `printf 1000000000 | openssl dgst -sha256 -hmac secret`.
     let expected = "4d171b6d72e0f5bc62d491bed174687be044c6a06207aa9f0cb291ff7e8654a5";
     assert_eq!(signed("secret", 1_000_000_000), format!("Bearer v2.{expected}.1000000000"));
-    let header = Signer::new(&Secret::new("secret"), at(1)).unwrap().header().unwrap();
+    let header = Signer::new(&Secret::new("secret"), at(1)).unwrap().sign().bearer().unwrap();
     assert!(header.is_sensitive() && format!("{header:?}") == "Sensitive");
 }
 

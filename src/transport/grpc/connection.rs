@@ -2,6 +2,8 @@
 
 use super::{
     Tracked,
+    abandoned::Abandoned,
+    advertised::Advertised,
     auth::Signer,
     calls_in_progress::CallsInProgress,
     connector::Connector,
@@ -9,7 +11,7 @@ use super::{
     round_robin::RoundRobin,
     single_target::Single,
 };
-use crate::transport::NodeAddress;
+use crate::{fencing::TOKEN_KEY, transport::NodeAddress};
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::{
@@ -24,8 +26,8 @@ use tower::ServiceExt as _;
 /// A lazy connection to one node. Cheap to clone; clones share the channel.
 ///
 /// Each call gets a correlation id, unless the caller set one, passes the hooks, and is signed with the node's token.
-/// The signature replaces an `authorization` that the caller set. A proxy to nodes without tokens must remove its
-/// clients' `authorization` itself.
+/// The signature is in `quorate-token`. It also replaces the caller's `authorization`, where Gitaly expects it, unless the node's
+/// fence has told a probe that it checks `quorate-token`. Calls to nodes without a token keep their `authorization`.
 ///
 /// The connections of a supervisor end their calls with UNAVAILABLE when the node is voted down: see
 /// [`surviving`](Connection::surviving).
@@ -58,6 +60,7 @@ pub(super) struct Shared {
     pub(super) address: NodeAddress,
     pub(super) signer: Option<Signer>,
     pub(super) hooks: Hooks,
+    pub(super) advertised: Arc<Advertised>,
 }
 
 impl Connection {
@@ -87,9 +90,21 @@ impl Connection {
 
     /// The same connection without signatures.
     pub(super) fn unsigned(&self) -> Self {
-        let Shared { address, signer: _, hooks } = &*self.shared;
-        let shared = Shared { address: address.clone(), signer: None, hooks: hooks.clone() };
+        let Shared { address, signer: _, hooks, advertised } = &*self.shared;
+        let shared =
+            Shared { address: address.clone(), signer: None, hooks: hooks.clone(), advertised: Arc::clone(advertised) };
         Self { route: self.route.clone(), shared: Arc::new(shared), calls: self.calls.clone() }
+    }
+
+    /// How many calls the node allows on one connection at a time; further ones wait for their end. 100 until a connection of this
+    /// transport has heard the node's limit.
+    #[must_use]
+    pub fn max_concurrent_streams(&self) -> u32 {
+        self.shared.advertised.max_streams()
+    }
+
+    pub(super) fn advertised(&self) -> Arc<Advertised> {
+        Arc::clone(&self.shared.advertised)
     }
 
     /// Name of the service for health checks.
@@ -149,8 +164,13 @@ impl Shared {
             let call = Call { method, address: self.address.clone(), correlation_id };
             Some(CallObserver::begin(&self.hooks, call, request.headers_mut())?)
         };
-        if let Some(signature) = self.signer.as_ref().and_then(Signer::header) {
-            request.headers_mut().insert(http::header::AUTHORIZATION, signature);
+        if let Some(signature) = self.signer.as_ref().map(Signer::sign) {
+            if let Some(token) = signature.token() {
+                request.headers_mut().insert(TOKEN_KEY, token);
+            }
+            if let Some(bearer) = signature.bearer().filter(|_| !self.advertised.checks_token()) {
+                request.headers_mut().insert(http::header::AUTHORIZATION, bearer);
+            }
         }
         Ok(end)
     }
@@ -193,6 +213,7 @@ impl tower::Service<http::Request<Body>> for Connection {
             Ok(end) => end,
             Err(refused) => return Box::pin(async move { Err(refused) }),
         };
+        Abandoned::guard(&mut request);
         let report_retired = request.extensions().get::<ReportRetired>().is_some();
         let answering = match &mut self.route {
             Route::One(single) => {

@@ -4,6 +4,7 @@
 //! it reached, and supports proxies, which are not used in front of storage nodes.
 
 use super::{
+    advertised::Advertised,
     backoff::Backoff,
     handshake::Handshake,
     mismatch::Mismatch,
@@ -43,6 +44,7 @@ pub(super) struct Connector {
     pin: Pin,
     handshake: Arc<Handshake>,
     network: Option<Arc<dyn Network>>,
+    advertised: Arc<Advertised>,
     shared: Arc<Shared>,
 }
 
@@ -114,7 +116,13 @@ impl Connector {
         let shared = Shared::new(mismatch, Arc::new(Semaphore::new(1)), resolver, options);
         let (timeout, handshake) = (options.connect_timeout, Arc::new(handshake));
         let keepalive = Keepalive::of(options);
-        Self { target, timeout, keepalive, pin: Pin::Resolve, handshake, network: None, shared: Arc::new(shared) }
+        let (advertised, shared) = (Arc::default(), Arc::new(shared));
+        Self { target, timeout, keepalive, pin: Pin::Resolve, handshake, network: None, advertised, shared }
+    }
+
+    /// Records there what the node's connections say about it.
+    pub(super) fn reporting_to(self, advertised: Arc<Advertised>) -> Self {
+        Self { advertised, ..self }
     }
 
     /// Connects over this network instead of TCP, if one is given.
@@ -203,7 +211,7 @@ impl Connector {
         })?;
         // Only kept connections have calls to move.
         let open = if self.pin == Pin::Resolve { self.shared.open.clone() } else { OpenConnections::default() };
-        Ok(TokioIo::new(CountedConnection::new(raw, open, mismatch.clone())))
+        Ok(TokioIo::new(CountedConnection::new(raw, open, mismatch.clone(), Arc::clone(&self.advertised))))
     }
 
     async fn socket(&self) -> Result<Socket, ConnectFailure> {

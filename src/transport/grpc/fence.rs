@@ -67,9 +67,10 @@ impl FenceSupport {
             return (known.has_fence == Some(false)).then(FenceState::default);
         }
         self.known.send_modify(|known| known.asked(Instant::now()));
-        let several = connection.is_several();
-        match fencing::state(connection, limit).await {
-            Ok(mut state) => {
+        let (several, advertised) = (connection.is_several(), connection.advertised());
+        match fencing::describe(connection, limit).await {
+            Ok(fencing::Description { mut state, checks_token }) => {
+                advertised.set_checks_token(checks_token);
                 self.known.send_replace(KnownFence { has_fence: Some(true), ..KnownFence::default() });
                 let report = &state.report;
                 let impossible = report.highest.filter(|_| report.plausible_epoch().is_none());
@@ -84,9 +85,14 @@ impl FenceSupport {
             }
             Err(status) => {
                 if status.code() == Code::Unimplemented {
+                    advertised.set_checks_token(false);
                     let paused_until = Some(Instant::now() + MISSING_TTL);
                     self.known.send_replace(KnownFence { has_fence: Some(false), unanswered: 0, paused_until });
                     return Some(FenceState::default());
+                }
+                if status.code() == Code::Unauthenticated {
+                    // The next process at this address may expect Gitaly's signature.
+                    advertised.set_checks_token(false);
                 }
                 tracing::debug!(%status, "the node's fence did not report");
                 None

@@ -16,6 +16,8 @@
 //! several machines. If the name no longer resolves to that address, the node has moved: it is probed at the new
 //! address, and once it serves there the kept connection is replaced.
 
+mod abandoned;
+mod advertised;
 pub mod auth;
 #[cfg(feature = "backchannel")]
 pub mod backchannel;
@@ -29,7 +31,7 @@ mod credentials;
 mod fence;
 #[cfg(feature = "backchannel")]
 mod forward;
-mod goaway;
+mod frames;
 mod handshake;
 mod health;
 mod hook;
@@ -42,10 +44,12 @@ mod resolver;
 mod round_robin;
 mod single_target;
 mod socket;
+mod timeout;
 mod tls;
 mod tracking;
 mod write_coalescer;
 
+pub(crate) use abandoned::Abandoned;
 pub(crate) use calls_in_progress::CallsInProgress;
 pub use classify::never_arrived;
 pub use codec::{BytesCodec, BytesDecoder, BytesEncoder};
@@ -55,6 +59,7 @@ pub use hook::{CORRELATION_ID_KEY, Call, CallHook, Propagate, TraceParent};
 pub use network::Network;
 pub use relay::{RelayOptions, RelayedStream, relay, relay_with};
 pub use resolver::{Resolver, SystemResolver};
+pub use timeout::{grpc_timeout, set_grpc_timeout};
 pub use tracking::{TrackErrors, Tracked, TrackedBody};
 
 use super::{
@@ -66,6 +71,7 @@ use crate::{
     fencing,
     rules::{election::Primary, epoch::Generation},
 };
+use advertised::AdvertisedByAddress;
 use auth::{Signer, WallClock};
 use connection::{Route, Shared};
 use connector::{Connector, Pin};
@@ -83,6 +89,10 @@ use tower::Layer;
 /// How much of all answers of a connection may be unread: the maximum, because each answer has a limit of its own. With a common
 /// limit a few slow readers would stop all other calls.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
+/// Maximum size of the metadata of a response, and of its trailers, in bytes.
+const METADATA_MAX: u32 = 1_024 * 1_024;
+/// Number of cancelled calls of a connection whose late frames are expected. Frames of forgotten ones count as errors.
+const CANCELLED_MAX: usize = 4_096;
 
 /// The channel for real traffic to a node. Works with any generated client and counts errors.
 pub type NodeChannel = Tracked<Connection>;
@@ -99,6 +109,7 @@ pub struct GrpcTransport {
     clock: WallClock,
     classifier: Arc<dyn MethodClassifier>,
     latency: Arc<dyn LatencyRecorder>,
+    advertised: AdvertisedByAddress,
 }
 
 debug_fields!(GrpcTransport { options });
@@ -124,6 +135,7 @@ impl GrpcTransport {
             clock,
             classifier: Arc::new(ByName),
             latency: Arc::new(()),
+            advertised: AdvertisedByAddress::default(),
         })
     }
 
@@ -197,6 +209,10 @@ impl GrpcTransport {
             .map_err(|error| settings(Box::new(error)))?
             .origin(origin.map_err(|error: http::uri::InvalidUri| settings(Box::new(error)))?)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            .http2_max_header_list_size(METADATA_MAX)
+            .http2_max_concurrent_reset_streams(CANCELLED_MAX)
+            // The default is a total for the connection's life, after which all its calls fail.
+            .http2_max_local_error_reset_streams(None)
             .keep_alive_timeout(self.options.keepalive_timeout)
             .keep_alive_while_idle(true);
         if let Some(interval) = self.options.keepalive.filter(|interval| !interval.is_zero()) {
@@ -217,15 +233,18 @@ impl GrpcTransport {
     }
 
     fn dialer(&self, address: &NodeAddress, token: Option<&Secret>) -> Result<Dialer, DialError> {
+        let advertised = self.advertised.of(address);
         Ok(Dialer {
             endpoint: self.endpoint(address)?,
             connector: Connector::new(self.handshake(address)?, &self.options, Arc::clone(&self.resolver))
-                .over(self.network.clone()),
+                .over(self.network.clone())
+                .reporting_to(Arc::clone(&advertised)),
             options: self.options.clone(),
             shared: Arc::new(Shared {
                 address: address.clone(),
                 signer: token.and_then(|token| Signer::new(token, Arc::clone(&self.clock))),
                 hooks: self.hooks.as_slice().into(),
+                advertised,
             }),
         })
     }
@@ -293,6 +312,15 @@ impl Transport for GrpcTransport {
         lasting: Duration,
     ) -> BoxFuture<'a, bool> {
         Box::pin(fencing::hold_writes(primary, connection.get_ref().clone(), lasting))
+    }
+
+    fn drain_writes<'a>(
+        &'a self,
+        connection: &'a NodeChannel,
+        primary: &'a Primary,
+        lasting: Duration,
+    ) -> BoxFuture<'a, Option<Duration>> {
+        Box::pin(fencing::drain_writes(primary, connection.get_ref().clone(), lasting))
     }
 
     fn record_write<'a>(

@@ -1,6 +1,9 @@
-//! Counts the HTTP/2 connections to a node, and detects GOAWAY on them.
+//! Counts the HTTP/2 connections to a node, and detects GOAWAY and the limit of streams on them.
 
-use super::{goaway::Frames, handshake::RawConnection, mismatch::Mismatch, write_coalescer::WriteCoalescer};
+use super::{
+    advertised::Advertised, frames::Frames, handshake::RawConnection, mismatch::Mismatch,
+    write_coalescer::WriteCoalescer,
+};
 use std::{
     io,
     pin::Pin,
@@ -46,6 +49,7 @@ impl OpenConnections {
 pub(super) struct CountedConnection {
     raw: WriteCoalescer<RawConnection>,
     frames: Frames,
+    advertised: Arc<Advertised>,
     counted: Option<OpenConnections>,
     mismatch: Mismatch,
     /// Whether the peer has sent anything.
@@ -53,11 +57,17 @@ pub(super) struct CountedConnection {
 }
 
 impl CountedConnection {
-    pub(super) fn new(raw: RawConnection, open: OpenConnections, mismatch: Mismatch) -> Self {
+    pub(super) fn new(
+        raw: RawConnection,
+        open: OpenConnections,
+        mismatch: Mismatch,
+        advertised: Arc<Advertised>,
+    ) -> Self {
         open.0.connections.fetch_add(1, Ordering::AcqRel);
         Self {
             raw: WriteCoalescer::new(raw),
             frames: Frames::default(),
+            advertised,
             counted: Some(open),
             mismatch,
             has_read: false,
@@ -102,7 +112,11 @@ impl AsyncRead for CountedConnection {
         read.inspect_err(|error| this.mismatch.record_late_error(error))?;
         this.has_read = true;
         // Before HTTP/2 handles it and refuses calls. A server may send GOAWAY twice.
-        if this.counted.is_some() && this.frames.find_goaway(buffer.filled().get(before..).unwrap_or_default()) {
+        let found = this.frames.read(buffer.filled().get(before..).unwrap_or_default());
+        if let Some(limit) = found.max_streams {
+            this.advertised.set_max_streams(limit);
+        }
+        if found.goaway {
             this.stop_counting().iter().for_each(OpenConnections::retire);
         }
         Poll::Ready(Ok(()))
@@ -143,7 +157,9 @@ mod tests {
     #[test]
     fn a_connection_counts_until_it_is_dropped() {
         let (open, other) = (OpenConnections::default(), OpenConnections::default());
-        let connect = || CountedConnection::new(Box::new(tokio::io::duplex(1).0), open.clone(), Mismatch::new("h:1"));
+        let connect = || {
+            CountedConnection::new(Box::new(tokio::io::duplex(1).0), open.clone(), Mismatch::new("h:1"), Arc::default())
+        };
         assert!(!open.any());
         let (one, two) = (connect(), connect());
         drop(one);
@@ -160,8 +176,10 @@ mod tests {
     async fn a_connection_with_goaway_no_longer_counts_but_stays_usable() {
         let open = OpenConnections::default();
         let (near, mut far) = tokio::io::duplex(64);
-        let (mut carried, mut retired) =
-            (CountedConnection::new(Box::new(near), open.clone(), Mismatch::new("h:1")), open.retired());
+        let (mut carried, mut retired) = (
+            CountedConnection::new(Box::new(near), open.clone(), Mismatch::new("h:1"), Arc::default()),
+            open.retired(),
+        );
         let (settings, goaway) = ([0, 0, 0, 4, 0, 0, 0, 0, 0], [0, 0, 0, 7, 0, 0, 0, 0, 0]);
         let mut bytes = [0; 9];
         for (frame, is_open) in [(settings, true), (goaway, false), (goaway, false)] {
