@@ -81,6 +81,9 @@ pub enum Error {
     /// An election is due, but this supervisor cannot decide it now.
     #[error("an election is due but cannot be decided yet: {0}")]
     ElectionPending(WaitReason),
+    /// The primary is being moved, which waits for its running writes: at most 5 seconds. Retry.
+    #[error("the primary is being moved, and its running writes have not ended yet")]
+    WritesRunning,
     /// The primary is not eligible, and automatic failover is paused. [`Supervisor::resume_failover`](
     /// crate::Supervisor::resume_failover) ends the pause, and a switchover is possible meanwhile.
     #[error("automatic failover is paused for another {} s by {}: {}", .0.left.as_secs(), .0.actor, .0.reason)]
@@ -219,6 +222,7 @@ impl Error {
             | Error::PrimaryNotHealthy { .. }
             | Error::NoHealthyNodes { .. }
             | Error::ElectionPending(_)
+            | Error::WritesRunning
             | Error::FailoverPaused(_)
             | Error::Superseded { .. }
             | Error::NameInUse { .. }
@@ -256,6 +260,7 @@ impl Error {
             Error::PrimaryPerRepository(_) => "primary_per_repository",
             Error::NoHealthyNodes { .. } => "no_healthy_nodes",
             Error::ElectionPending(_) => "election_pending",
+            Error::WritesRunning => "writes_running",
             Error::FailoverPaused(_) => "failover_paused",
             Error::SwitchoverRefused { .. } => "switchover_refused",
             Error::Contended => "contended",

@@ -44,7 +44,7 @@ pub use election::{
     LocalElectorConfig, NodeNames, PerRepositoryElector, StaleDatabaseCell, VirtualStorageElector,
     VirtualStorageElectorConfig, VirtualStoragePrimaries,
 };
-pub(crate) use election::{commit, decision_id, proposal};
+pub(crate) use election::{RunningWrites, commit, decision_id, proposal};
 pub use failover::BulkFailoverProgress;
 pub(crate) use health::call_terminator::{CallTerminator, CallTerminatorConfig, Probes};
 pub(crate) use health::manager::works_in_rounds;

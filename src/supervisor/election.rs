@@ -3,8 +3,8 @@
 use crate::{
     actors::{
         BulkFailover, BulkFailoverConfig, ChildSpec, ConfiguredNodes, ElectorConfig, FixedElector, LocalElector,
-        LocalElectorConfig, NodeNames, PerRepositoryElector, PrimaryCache, Relay, SharedState, VirtualStorageElector,
-        VirtualStorageElectorConfig, VirtualStoragePrimaries,
+        LocalElectorConfig, NodeNames, PerRepositoryElector, PrimaryCache, Relay, RunningWrites, SharedState,
+        VirtualStorageElector, VirtualStorageElectorConfig, VirtualStoragePrimaries,
     },
     config::{Config, ElectionStrategy, VirtualStorageConfig},
     messages::election::{GetPrimary, GetShard},
@@ -36,6 +36,7 @@ pub(super) struct ElectorParts<'a> {
     pub(super) meter: &'a Meter,
     pub(super) nodes: ConfiguredNodes,
     pub(super) primaries: &'a Arc<PrimaryCache>,
+    pub(super) writes: Arc<dyn RunningWrites>,
 }
 
 impl ElectorParts<'_> {
@@ -61,7 +62,7 @@ impl ElectorParts<'_> {
 
     /// The elector, registered as recipient of both lookups.
     pub(super) fn child(self, relays: ElectorRelays) -> ChildSpec {
-        let ElectorParts { config, store, cluster, name, shared, meter, nodes, primaries: cache } = self;
+        let ElectorParts { config, store, cluster, name, shared, meter, nodes, primaries: cache, writes } = self;
         let (timeout, lot) = (config.request_timeout, ElectorConfig::random_number);
         let (voter, local) = (shared.voter.subscribe(), shared.local.subscribe());
         let behind = shared.behind.subscribe();
@@ -73,7 +74,7 @@ impl ElectorParts<'_> {
                 let config =
                     ElectorConfig { store: store.clone(), name, voter, behind, virtual_storages, memory, timeout, lot };
                 let make = if enabled { PerRepositoryElector::new } else { PerRepositoryElector::frozen };
-                spec(move || make(config.clone()), relays)
+                spec(move || make(config.clone()).waiting_for(Arc::clone(&writes)), relays)
             }
             (ElectionStrategy::Sql, true) => {
                 let repositories = store.clone();

@@ -16,7 +16,7 @@ use crate::{
         epoch::{Epoch, Generation},
         ids::{NodeId, Storage, VirtualStorage},
     },
-    store::{HistoryPosition, UpToDate},
+    store::{Change, ChangeKind, HistoryPosition, UpToDate},
     transport::{DialError, Link},
 };
 use futures_util::future::BoxFuture;
@@ -41,6 +41,8 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 /// Pauses between two lookups of a waiting caller without a notification. Lookups are repeated because
 /// they trigger elections that are due.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// Longest time between two checks whether a replica is still up to date.
+const OUTDATED_POLL: Duration = Duration::from_secs(1);
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns the primary of a repository. Replaces it first if that is due. Like [`Supervisor::lookup`] with
@@ -255,6 +257,28 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub async fn synced_nodes(&self, target: &Target) -> Result<Vec<NodeHandle<C>>, Error> {
         self.ensure_configured(target)?;
         Ok(self.healthy_among(&self.storages.consistent_storages(target).await?))
+    }
+
+    /// Returns when a storage no longer has all acknowledged writes of a repository, or the repository is gone. A stream that follows
+    /// the writes at that storage would miss some.
+    pub async fn until_outdated(&self, target: &Target, storage: &Storage) {
+        let mut changes = self.inner.synced.changes();
+        loop {
+            match self.storages.consistent_storages(target).await {
+                Ok(found) if !found.storages.contains(storage) => return,
+                Err(Error::RepositoryNotFound) => return,
+                Ok(_) | Err(_) => {}
+            }
+            let changed = async {
+                let is_other = |change: Change| change.kind != ChangeKind::Replicas || !change.scope.may_cover(target);
+                while changes.recv().await.is_ok_and(is_other) {}
+            };
+            // Without a change feed nothing is reported.
+            let _ = timeout(OUTDATED_POLL, changed).await;
+            // Subscribers hear of a change before it leaves the cache.
+            sleep(Duration::from_millis(1)).await;
+            changes = changes.resubscribe();
+        }
     }
 
     fn healthy_among(&self, found: &UpToDate) -> Vec<NodeHandle<C>> {

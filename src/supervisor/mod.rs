@@ -9,6 +9,7 @@ mod cached_storages;
 mod catalog;
 mod election;
 mod epoch;
+mod handover;
 mod health;
 mod inspection;
 mod lookups;
@@ -98,6 +99,7 @@ struct Inner<C> {
     /// Whether the store is closed with this supervisor, because it was opened for it.
     owns_store: AtomicBool,
     transport: Arc<dyn Transport<Connection = C>>,
+    handover: Arc<handover::Handover<C>>,
     shared: Arc<SharedState>,
     /// The current configuration.
     config: watch::Sender<Arc<Config>>,

@@ -232,7 +232,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Moves the primaries that `choose` selects among the next repositories of a node, while the node holds their writes
-    /// back. Lowers `limit`, the number of repositories, if it does.
+    /// back. Lowers `limit`, the number of repositories, if it does. Each repository is moved when its own running writes have ended.
     async fn move_next(
         &self,
         node: &NodeId,
@@ -244,16 +244,45 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let voter = self.voter().ok_or(Error::Stopped)?;
         let mut read = self.within(self.inner.store.settle_facts(node, after, *limit)).await?;
         let mut moves = choose(&read.facts, &read.settings.settings, &voter)?;
-        let held = self.hold_writes(node, primaries(&read.facts, &moves)).await;
-        if held.is_some() {
-            // The writes under way have ended and may be acknowledged, so the facts are read again.
-            *limit = HELD_BATCH.min(*limit);
+        let (mut moved, mut lost) = (BTreeMap::new(), Vec::new());
+        let Some(mut held) = self.inner.handover.hold(primaries(&read.facts, &moves)).await else {
+            self.commit_moves(&read.facts, &voter, moves, (&mut moved, &mut lost)).await?;
+            return Ok(MovedBatch { facts: read.facts, moved, lost });
+        };
+        *limit = HELD_BATCH.min(*limit);
+        let mut first = None;
+        loop {
+            // The writes that have ended meanwhile have changed the facts.
             read = self.within(self.inner.store.settle_facts(node, after, *limit)).await?;
             moves = choose(&read.facts, &read.settings.settings, &voter)?;
+            let is_in = |some: &[Primary], id| some.iter().any(|primary| primary.repository == Some(id));
+            for moves in &mut moves {
+                moves.repositories.retain(|change| match &first {
+                    None => !is_in(&held.running, change.repository),
+                    // Later reads also find repositories of the next batch.
+                    Some(_) => is_in(&held.ended, change.repository),
+                });
+            }
+            self.commit_moves(&read.facts, &voter, moves, (&mut moved, &mut lost)).await?;
+            self.inner.handover.release(held.ended, &moved).await;
+            let facts = first.take().unwrap_or(read.facts);
+            match self.inner.handover.hold(held.running).await {
+                Some(rest) => (held, first) = (rest, Some(facts)),
+                None => return Ok(MovedBatch { facts, moved, lost }),
+            }
         }
-        let (mut moved, mut lost) = (BTreeMap::new(), Vec::new());
+    }
+
+    /// Commits moves, and adds each repository to those that were moved or those that were lost to another change.
+    async fn commit_moves(
+        &self,
+        facts: &FailoverFacts,
+        voter: &Voter,
+        moves: Vec<PlannedMoves>,
+        (moved, lost): (&mut BTreeMap<RepositoryId, (Storage, Epoch)>, &mut Vec<RepositoryId>),
+    ) -> Result<(), Error> {
         for PlannedMoves { why, evidence, repositories } in moves {
-            let won = self.move_batch(&read.facts, &voter, why, &evidence, &repositories).await?;
+            let won = self.move_batch(facts, voter, why, &evidence, &repositories).await?;
             for FailoverChange { repository, to, .. } in repositories {
                 match won.get(&repository).zip(to) {
                     Some((epoch, to)) => drop(moved.insert(repository, (to, *epoch))),
@@ -261,10 +290,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 }
             }
         }
-        if let Some(held) = held {
-            self.release_writes(held, &moved).await;
-        }
-        Ok(MovedBatch { facts: read.facts, moved, lost })
+        Ok(())
     }
 
     /// Commits changes in one transaction. Returns the new epochs of those that were made.

@@ -1,43 +1,35 @@
-//! The planned change of one repository's primary, and the writes that its node holds back meanwhile: they wait, instead of being
-//! applied and refused afterwards.
+//! The planned change of one repository's primary.
 
 use super::Supervisor;
 use crate::{
-    actors::{ElectorConfig, commit, decision_id, proposal},
+    actors::{ElectorConfig, RunningWrites as _, commit, decision_id, proposal},
     error::Error,
     rules::{
         backoff::Backoff,
-        election::{ElectionFacts, Primary, ReplicaFacts, Target, check_switchover},
+        election::{ElectionFacts, Primary, Target, check_switchover},
         epoch::Epoch,
         failover::FailoverChange,
-        ids::{DecisionId, NodeId, RepositoryId, Storage},
+        ids::{DecisionId, NodeId, Storage},
     },
     store::{CasOutcome, Current, ElectionSnapshot, FailoverBatch, FailoverOutcome, Proposal, StoreError},
     telemetry,
 };
-use futures_util::future::{join, join_all};
-use std::{collections::BTreeMap, time::Duration};
-use tokio::time::{Instant, sleep, timeout};
+use futures_util::future::{OptionFuture, join, join_all};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The reason in the history.
 const WHY: &str = "switchover";
 /// Pauses after a write changed the repository meanwhile.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50)).at_once();
 
-/// How long a node holds writes back if nothing else ends that.
-const HOLD: Duration = Duration::from_millis(500);
-/// Maximum time for a node's answer.
-const ANSWER: Duration = Duration::from_millis(100);
-
-/// The primaries under which writes are held back, and the connection to their node.
-pub(super) struct HeldWrites<C> {
-    connection: C,
-    primaries: Vec<Primary>,
-}
+/// Maximum time for a replica to accept the new epoch.
+const ANNOUNCEMENT: Duration = Duration::from_millis(100);
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
-    /// Makes another storage the primary of a repository, and returns the primary under its new epoch. Writes under the old
-    /// epoch do not count any more; their clients look up the primary and repeat them. Changes nothing if the storage is
+    /// Makes another storage the primary of a repository, and returns the primary under its new epoch. If the old primary has a
+    /// fence, new writes wait, and running ones get up to 5 seconds to end. Later writes under the old epoch are not acknowledged;
+    /// their clients look up the primary and retry them. Changes nothing if the storage is
     /// primary already.
     ///
     /// With `expected` only if the repository is still under that epoch. Errors: [`Error::StaleEpoch`] if it is not,
@@ -55,7 +47,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         expected: Option<Epoch>,
     ) -> Result<Primary, Error> {
         let target = Target::Id(read.facts.repository);
-        let (deadline, mut retry) = (Instant::now() + self.inner.request_timeout, RETRY);
+        let (mut deadline, mut retry) = (Instant::now() + self.inner.request_timeout, RETRY);
         let (mut held, mut has_asked) = (None, false);
         loop {
             self.ensure_database_current()?;
@@ -72,11 +64,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             if !std::mem::replace(&mut has_asked, true)
                 && let Some(primary) = facts.primary.clone()
             {
-                // Later writes wait on the node, instead of being applied and refused afterwards.
-                let node = NodeId::new(facts.virtual_storage.clone(), primary.clone());
-                held = self.hold_writes(&node, vec![facts.led_by(primary, facts.epoch)]).await;
+                held = self.inner.handover.hold(vec![facts.led_by(primary, facts.epoch)]).await;
                 if held.is_some() {
-                    // The writes under way have ended and may be acknowledged.
+                    // The writes that have ended meanwhile have changed the facts.
+                    deadline = Instant::now() + self.inner.request_timeout;
                     read = self.repository(&target).await?;
                     continue;
                 }
@@ -94,8 +85,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 CasOutcome::Won { epoch } => {
                     let elected = facts.led_by(to.clone(), Some(epoch));
                     telemetry::primary_changed(&elected, facts.primary.as_ref(), WHY);
-                    if let Some(held) = held {
-                        self.announce(facts, &elected, &held.connection).await;
+                    if held.is_some() {
+                        self.announce(facts, &elected).await;
                     }
                     return Ok(elected);
                 }
@@ -141,49 +132,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Tells the old primary, which ends its hold, and at the same time the other healthy replicas, so that they have stored
     /// the epoch before the first write.
-    async fn announce(&self, facts: &ElectionFacts, elected: &Primary, old: &C) {
-        let healthy = |replica: &ReplicaFacts| {
-            let node = NodeId::new(facts.virtual_storage.clone(), replica.storage.clone());
-            let node =
-                self.node(&node).filter(|node| node.is_healthy() && facts.primary.as_ref() != Some(node.storage()));
-            node.map(|node| node.connection())
-        };
-        let others: Vec<C> = facts.replicas.iter().filter_map(healthy).collect();
-        let others = join_all(others.iter().map(|node| self.inner.transport.announce(node, elected)));
-        let old = self.inner.transport.announce(old, elected);
-        let _ = join(timeout(HOLD, old), timeout(ANSWER, others)).await;
-    }
-
-    /// Asks a node to hold back new writes under these primaries. Returns when the writes under way have ended. `None`: it
-    /// holds nothing back, as a node without a fence.
-    pub(super) async fn hold_writes(&self, node: &NodeId, primaries: Vec<Primary>) -> Option<HeldWrites<C>> {
-        let connection = self.node(node).filter(|node| node.is_healthy())?.connection();
-        let hold = async |primary: &Primary| {
-            timeout(ANSWER, self.inner.transport.hold(&connection, primary, HOLD)).await.unwrap_or(false)
-        };
-        let (first, others) = primaries.split_first()?;
-        // A node without a fence is asked only once.
-        if !hold(first).await {
-            return None;
-        }
-        join_all(others.iter().map(hold)).await;
-        Some(HeldWrites { connection, primaries })
-    }
-
-    /// Tells the node which repositories were moved, and where to, so that it refuses their held writes at once. The other
-    /// writes go on.
-    pub(super) async fn release_writes(&self, held: HeldWrites<C>, moved: &BTreeMap<RepositoryId, (Storage, Epoch)>) {
-        let HeldWrites { connection, primaries } = held;
-        let release = async |old: Primary| match old.repository.and_then(|repository| moved.get(&repository)) {
-            Some((to, epoch)) => {
-                let new = Primary { storage: to.clone(), epoch: Some(*epoch), ..old };
-                self.inner.transport.announce(&connection, &new).await;
-            }
-            None => {
-                self.inner.transport.hold(&connection, &old, Duration::ZERO).await;
-            }
-        };
-        let _ = timeout(HOLD, join_all(primaries.into_iter().map(release))).await;
+    async fn announce(&self, facts: &ElectionFacts, elected: &Primary) {
+        let handover = &self.inner.handover;
+        let others = facts.replicas.iter().filter(|replica| facts.primary.as_ref() != Some(&replica.storage));
+        let others = join_all(others.map(|replica| handover.announce(&replica.storage, elected, ANNOUNCEMENT)));
+        join(OptionFuture::from(facts.primary.as_ref().map(|old| handover.replaced(old, elected))), others).await;
     }
 }
 

@@ -4,6 +4,7 @@ use super::{
     Inner,
     catalog::Catalog,
     election::{self, ElectorParts},
+    handover::Handover,
     health::{
         actors::HealthActorsConfig,
         nodes::{self, NodeEntry, OpenedNode},
@@ -110,6 +111,9 @@ pub(super) fn start_actors<T: Transport>(
     let conditions = CacheConditions::of(&shared);
     let primaries = PrimaryCache::new(feed.entries as usize, trust, conditions);
     let names = watch::Sender::new(election::nodes_by_virtual_storage(&config));
+    let transport: Arc<dyn Transport<Connection = T::Connection>> = Arc::new(ports.transport);
+    let node_list = watch::Sender::new(NodeList::new(&order, &running));
+    let handover = Arc::new(Handover::new(Arc::clone(&transport), node_list.subscribe()));
     let electing = ElectorParts {
         config: &config,
         store: &ports.store,
@@ -119,6 +123,7 @@ pub(super) fn start_actors<T: Transport>(
         meter: &meter,
         nodes: ConfiguredNodes::following(names.subscribe()).with_labels(shared.labels.subscribe()),
         primaries: &primaries,
+        writes: handover.clone(),
     };
     children.extend(electing.bulk_failover(stored.settings.profile));
     children.push(electing.child((elector.clone(), shards.clone())));
@@ -141,9 +146,10 @@ pub(super) fn start_actors<T: Transport>(
         request_timeout: config.request_timeout,
         store: ports.store,
         owns_store: AtomicBool::new(false),
-        transport: Arc::new(ports.transport),
+        transport,
+        handover,
         shared,
-        nodes: watch::Sender::new(NodeList::new(&order, &running)),
+        nodes: node_list,
         reloadable: Mutex::new(Reloadable { nodes: running, names, health_actors }),
         config: watch::Sender::new(Arc::new(config)),
         guardian: Guardian::new(children).metered(meter.clone()).start(),

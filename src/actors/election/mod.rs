@@ -21,5 +21,6 @@ pub use common::{ConfiguredNodes, NodeNames, StaleDatabaseCell};
 pub(crate) use common::{commit, decision_id, proposal};
 pub use known::VirtualStoragePrimaries;
 pub use local::{FixedElector, FixedElectorConfig, InMemoryElector, LocalElector, LocalElectorConfig};
+pub(crate) use per_repository::RunningWrites;
 pub use per_repository::{ElectorConfig, PerRepositoryElector};
 pub use virtual_storage::{VirtualStorageElector, VirtualStorageElectorConfig};

@@ -17,14 +17,37 @@ use crate::{
     messages::election::{GetPrimary, GetShard, PrimaryAnswer},
     rules::{
         cache::lookup::Freshness,
-        election::{Decision, Incumbent, Target, decide, decide_without_electing, is_cacheable, shard::Shard},
-        ids::{SupervisorName, VirtualStorage, Voter},
+        election::{
+            Decision, Incumbent, Primary, Reason, Target, decide, decide_without_electing, is_cacheable, shard::Shard,
+        },
+        ids::{Storage, SupervisorName, VirtualStorage, Voter},
     },
     store::{ElectionStore, StoreError, StoreOp},
 };
 use actix::prelude::*;
+use futures_util::future::BoxFuture;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
+
+/// How long one lookup waits for the running writes of a primary that works and is to be replaced.
+const WRITES_WITHIN: Duration = Duration::from_millis(600);
+
+/// The writes at the node of a primary that works and is to be replaced.
+pub(crate) trait RunningWrites: Send + Sync {
+    /// Holds new writes back, and waits for the running ones, within a limit that all calls for this primary share. Returns whether the
+    /// node holds them back.
+    fn finish<'a>(&'a self, primary: &'a Primary) -> BoxFuture<'a, bool>;
+    /// Tells the node of the new primary, so that it refuses the held writes.
+    fn replaced<'a>(&'a self, old: &'a Storage, elected: &'a Primary) -> BoxFuture<'a, ()>;
+}
+
+/// What an elector may do with a recorded primary.
+#[derive(Clone)]
+struct Powers {
+    /// Whether it may change one.
+    elects: bool,
+    writes: Option<Arc<dyn RunningWrites>>,
+}
 
 /// The parts a [`PerRepositoryElector`] is built from.
 #[derive(Clone)]
@@ -59,26 +82,32 @@ impl ElectorConfig {
 }
 
 /// The actor: one primary per repository, elected at a lookup.
-#[derive(Debug)]
 pub struct PerRepositoryElector {
     config: Arc<ElectorConfig>,
     limiter: LookupLimiter,
-    /// Whether it may change a recorded primary.
-    elects: bool,
+    powers: Powers,
 }
+
+debug_fields!(PerRepositoryElector { config });
 
 impl PerRepositoryElector {
     /// An elector. It keeps no state.
     #[must_use]
     pub fn new(config: ElectorConfig) -> Self {
-        Self { config: Arc::new(config), limiter: LookupLimiter::new(), elects: true }
+        Self { config: Arc::new(config), limiter: LookupLimiter::new(), powers: Powers { elects: true, writes: None } }
     }
 
     /// An elector that never elects (`failover.enabled = false`). It returns the recorded primary while that is
     /// eligible, and an error otherwise. Primaries are set when a repository is created, and by operators.
     #[must_use]
     pub fn frozen(config: ElectorConfig) -> Self {
-        Self { elects: false, ..Self::new(config) }
+        Self { powers: Powers { elects: false, writes: None }, ..Self::new(config) }
+    }
+
+    /// Lets planned changes wait for running writes.
+    pub(crate) fn waiting_for(mut self, writes: Arc<dyn RunningWrites>) -> Self {
+        self.powers.writes = Some(writes);
+        self
     }
 }
 
@@ -101,9 +130,9 @@ impl Handler<GetPrimary> for PerRepositoryElector {
             }
             looked @ (CacheLookup::Lead(_) | CacheLookup::Join(_) | CacheLookup::Bypass) => looked,
         };
-        let (config, limiter, elects) = (Arc::clone(&self.config), self.limiter.clone(), self.elects);
+        let (config, limiter, powers) = (Arc::clone(&self.config), self.limiter.clone(), self.powers.clone());
         Response::fut(async move {
-            let lookup = config.lookup(&target, elects, cache.as_ref(), looked);
+            let lookup = config.lookup(&target, &powers, cache.as_ref(), looked);
             match (limiter.run(config.timeout, lookup).await, &cache) {
                 // The change feed may not have noticed the outage yet.
                 (Err(Error::StoreUnavailable(error)), Some(cache)) if error.has_ended() => {
@@ -142,7 +171,7 @@ impl ElectorConfig {
     async fn lookup(
         &self,
         target: &Target,
-        elects: bool,
+        powers: &Powers,
         cache: Option<&Arc<PrimaryCache>>,
         mut looked: CacheLookup<Primaries>,
     ) -> Result<PrimaryAnswer, Error> {
@@ -151,7 +180,7 @@ impl ElectorConfig {
             let read = match looked {
                 CacheLookup::Hit(known) => return Ok(known),
                 CacheLookup::Lead(leading) => {
-                    let read = self.primary(target, elects, Some(&leading)).await;
+                    let read = self.primary(target, powers, Some(&leading)).await;
                     if let Ok((found, is_cacheable)) = &read {
                         leading.land(found, *is_cacheable && self.knows(&found.virtual_storage));
                     }
@@ -162,10 +191,10 @@ impl ElectorConfig {
                         return Ok(found);
                     }
                     // The shared read failed. That error belongs to its caller.
-                    self.primary(target, elects, None).await
+                    self.primary(target, powers, None).await
                 }
                 CacheLookup::Bypass | CacheLookup::Down(_) => {
-                    let read = self.primary(target, elects, None).await;
+                    let read = self.primary(target, powers, None).await;
                     if let (Ok((found, _)), Some(cache)) = (&read, &self.memory) {
                         cache.compare(&found.primary);
                     }
@@ -190,7 +219,7 @@ impl ElectorConfig {
     async fn primary(
         &self,
         target: &Target,
-        elects: bool,
+        powers: &Powers,
         leading: Option<&Leading<Primaries>>,
     ) -> Result<(PrimaryAnswer, bool), Error> {
         if let Target::Path(virtual_storage, _) = target
@@ -205,12 +234,13 @@ impl ElectorConfig {
                 return Ok((answer(primary, &self.behind), true));
             }
         }
-        for _ in 0..ATTEMPTS_MAX {
+        let (mut attempts, mut writes, mut held) = (0, powers.writes.as_deref(), None);
+        while attempts < ATTEMPTS_MAX {
             let Some(read) = self.store.election_facts(target).await? else { return Err(Error::RepositoryNotFound) };
             let (facts, settings) = (read.facts, read.settings.settings);
             let proposer = proposer(&self.voter, &self.name);
             let random = (self.lot)();
-            let decision = if elects {
+            let decision = if powers.elects {
                 let seed = tie_break_seed(random);
                 match (decide(&facts, &settings, &proposer, seed), &self.virtual_storages) {
                     // Most lookups keep the primary, and need no zones.
@@ -222,9 +252,25 @@ impl ElectorConfig {
             } else {
                 decide_without_electing(&facts, &settings)
             };
+            if let Decision::Elect(election) = &decision
+                && [Reason::Draining, Reason::NeverPrimary, Reason::Unassigned].contains(&election.why)
+                && let Some(old) = election.from.clone()
+                && let Some(writes) = writes.take()
+            {
+                let old = facts.led_by(old, facts.epoch);
+                if timeout(WRITES_WITHIN, writes.finish(&old)).await.map_err(|_| Error::WritesRunning)? {
+                    // The writes that have ended meanwhile have changed the facts.
+                    held = Some((writes, old.storage));
+                    continue;
+                }
+            }
+            attempts += 1;
             let primary =
                 apply_decision(&*self.store, &facts, &settings, (proposer, &self.behind), random, decision).await?;
             if let Some(primary) = primary {
+                if let Some((writes, old)) = &held {
+                    writes.replaced(old, &primary).await;
+                }
                 let is_cacheable = is_cacheable(&facts, &settings, &primary.storage);
                 return Ok((answer(primary, &self.behind), is_cacheable));
             }

@@ -5,10 +5,14 @@
 
 mod ahead;
 mod batch;
+#[cfg(feature = "runtime")]
+mod handover;
 mod planned;
 mod walk;
 
 pub use batch::FailoverChange;
+#[cfg(feature = "runtime")]
+pub(crate) use handover::handover_delay;
 pub use planned::Stranded;
 pub use walk::Progress;
 #[doc(hidden)]
