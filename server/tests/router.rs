@@ -4,8 +4,20 @@
 mod blobs;
 #[path = "router/failover.rs"]
 mod failover;
+#[path = "router/guarded.rs"]
+mod guarded;
+#[path = "router/library.rs"]
+mod library;
+#[path = "router/library_node.rs"]
+mod library_node;
 #[path = "router/passing.rs"]
 mod passing;
+#[path = "router/scripted.rs"]
+mod scripted;
+#[path = "router/stale.rs"]
+mod stale;
+#[path = "router/transparent.rs"]
+mod transparent;
 
 use blobs::{BlobNode, Next};
 use futures_util::future::BoxFuture;
@@ -49,8 +61,8 @@ const LIMIT: Duration = Duration::from_secs(20);
 const NAMES: [&str; 3] = ["g1", "g2", "g3"];
 
 /// Three nodes, a supervisor and its router.
-struct World {
-    nodes: [BlobNode; 3],
+struct World<N = BlobNode> {
+    nodes: [N; 3],
     store: Arc<MemoryStore>,
     panics: Arc<Panics>,
     supervisor: Supervisor<NodeChannel>,
@@ -78,7 +90,20 @@ struct Client(Channel);
 
 impl World {
     async fn new(change: impl FnOnce(&mut RouterOptions)) -> World {
-        let (nodes, panics) = (NAMES.map(BlobNode::start), Arc::new(Panics::default()));
+        let nodes = NAMES.map(BlobNode::start);
+        let addresses = nodes.each_ref().map(|node| node.node.address().to_string());
+        World::of(nodes, addresses, |_| {}, change).await
+    }
+}
+
+impl<N> World<N> {
+    async fn of(
+        nodes: [N; 3],
+        addresses: [String; 3],
+        configure: impl FnOnce(&mut Config),
+        change: impl FnOnce(&mut RouterOptions),
+    ) -> World<N> {
+        let panics = Arc::new(Panics::default());
         let store = Arc::new(MemoryStore::default().over(panics.clone()));
         let mut config = Config::new(Profile::Lan, "sqlite:unused");
         config.name = Some("s1".parse().unwrap());
@@ -86,8 +111,10 @@ impl World {
         // The nodes run in this process, and other tests beside them.
         config.health.timeout = Duration::from_millis(500);
         let of = VirtualStorageConfig::new("v".parse().unwrap());
-        let address = |node: &BlobNode| NodeConfig::new(node.name.parse().unwrap(), node.node.address().to_string());
-        config.virtual_storages = vec![VirtualStorageConfig { nodes: nodes.iter().map(address).collect(), ..of }];
+        let node = |(name, address): (&str, String)| NodeConfig::new(name.parse().unwrap(), address);
+        let configured = NAMES.into_iter().zip(addresses).map(node).collect();
+        config.virtual_storages = vec![VirtualStorageConfig { nodes: configured, ..of }];
+        configure(&mut config);
         let transport = GrpcTransport::new(DialOptions::default()).unwrap();
         let (mut ports, mut metrics) = (Ports::new(store.clone(), transport), Registry::default());
         ports.meter = Meter::new(Prometheus::register(&mut metrics));
@@ -113,8 +140,7 @@ impl World {
     }
 
     async fn generation(&self, path: &str) -> Option<Generation> {
-        let target = Target::Path("v".parse().unwrap(), path.parse().unwrap());
-        self.supervisor.repository(&target).await.unwrap().facts.generation
+        self.supervisor.repository(&target(path)).await.unwrap().facts.generation
     }
 
     async fn end(self) {
@@ -126,9 +152,14 @@ impl World {
     }
 }
 
+fn target(path: &str) -> Target {
+    Target::Path("v".parse().unwrap(), path.parse().unwrap())
+}
+
 impl Client {
     async fn to(address: &str) -> Client {
-        Client(Endpoint::from_shared(address.to_owned()).unwrap().connect().await.unwrap())
+        let endpoint = Endpoint::from_shared(address.to_owned()).unwrap().http2_max_header_list_size(1 << 20);
+        Client(endpoint.connect().await.unwrap())
     }
 
     fn request<T>(path: &str, message: T) -> Request<T> {

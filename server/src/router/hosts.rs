@@ -4,7 +4,7 @@
 //! that it is up to date, and would never catch up with a repository that is written to all the time.
 
 use quorate::{
-    Supervisor,
+    Error, Supervisor,
     rules::{election::Target, ids::Storage},
 };
 use std::{
@@ -38,13 +38,13 @@ impl Hosts {
         Self { supervisor, known: Arc::default(), doubted: Arc::default() }
     }
 
-    /// The storages of a repository; none if they cannot be read now.
-    pub(super) async fn of(&self, target: &Target) -> Arc<BTreeSet<Storage>> {
+    /// The storages of a repository.
+    pub(super) async fn of(&self, target: &Target) -> Result<Arc<BTreeSet<Storage>>, Error> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(target).cloned();
         match known {
-            Some((at, storages)) if at.elapsed() < AGE_MAX => storages,
+            Some((at, storages)) if at.elapsed() < AGE_MAX => Ok(storages),
             // While they cannot be read, the old ones will do.
-            old => self.read(target.clone()).await.or(old.map(|(_, storages)| storages)).unwrap_or_default(),
+            old => self.read(target.clone()).await.or_else(|error| old.map(|(_, storages)| storages).ok_or(error)),
         }
     }
 
@@ -66,13 +66,13 @@ impl Hosts {
         if is_doubted { self.supervisor.synced_nodes(target).await.ok().map(|nodes| nodes.len()) } else { None }
     }
 
-    async fn read(&self, target: Target) -> Option<Arc<BTreeSet<Storage>>> {
-        let storages = Arc::new(self.supervisor.assignments(&target).await.ok()?);
+    async fn read(&self, target: Target) -> Result<Arc<BTreeSet<Storage>>, Error> {
+        let storages = Arc::new(self.supervisor.assignments(&target).await?);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= KEPT_MAX {
             known.clear();
         }
         known.insert(target, (Instant::now(), Arc::clone(&storages)));
-        Some(storages)
+        Ok(storages)
     }
 }

@@ -1,22 +1,26 @@
 //! A router without threads and sockets of its own.
 
 use super::{
-    call::{Calls, Shared},
+    Phase,
     options::{self, RouterOptions},
+    reconcile::Reconciler,
     serve_calls,
-    waiting::{RouterStatus, Waiting},
+    service::{Calls, Shared},
+    waiting::RouterStatus,
 };
 use crate::background::Background;
 use quorate::Supervisor;
 use std::{io, sync::Arc};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::watch,
+};
 
 /// Routes calls like a [`Router`](super::Router), but on the runtime that creates it and over connections that it is given: for
 /// networks other than TCP, and for simulations.
 #[derive(Clone)]
 pub struct LocalRouter {
     calls: Arc<Calls>,
-    waiting: Arc<Waiting>,
 }
 
 impl LocalRouter {
@@ -24,9 +28,10 @@ impl LocalRouter {
     /// the port and threads are not used.
     pub fn new(supervisor: Supervisor, options: RouterOptions) -> io::Result<Self> {
         options::supported(&supervisor).map_err(io::Error::other)?;
-        let waiting = Arc::new(Waiting::new(supervisor.meter().clone()));
-        let shared = Shared::new(supervisor, options, Arc::clone(&waiting), &Background::here());
-        Ok(Self { calls: Arc::new(Calls::new(shared)), waiting })
+        let phases = watch::channel(Phase::Runs).1;
+        let calls = Arc::new(Calls::new(Shared::new(supervisor, options, phases, &Background::here())));
+        tokio::spawn(Reconciler::run(Arc::clone(&calls)));
+        Ok(Self { calls })
     }
 
     /// Answers the calls of one client until it closes the connection.
@@ -38,6 +43,6 @@ impl LocalRouter {
     /// What waits now.
     #[must_use]
     pub fn status(&self) -> RouterStatus {
-        self.waiting.status()
+        self.calls.waiting.status()
     }
 }

@@ -1,17 +1,28 @@
 //! The metadata that the router adds to calls, and that nodes and clients send it.
 
-use super::refusal::{self, NO_NODE};
-use http::{HeaderMap, HeaderValue};
+use super::{
+    refusal::{self, NO_NODE},
+    target::VIRTUAL_STORAGE,
+};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 use quorate::{
+    Supervisor,
     actors::NodeHandle,
-    fencing::{Claim, PRIMARY_LOG_KEY},
+    fencing::{self, CALL_KEY, PRIMARY_LOG_KEY},
     node::Source,
-    rules::ids::{EpochLogId, Storage},
-    transport::grpc::NodeChannel,
+    rules::{
+        election::Primary,
+        ids::{NodeId, Storage},
+    },
+    transport::grpc::{NodeChannel, set_grpc_timeout},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
+use tokio::time::Instant;
 use tonic::{Code, Status, metadata::MetadataMap};
+
+/// Maximum size of a request's metadata as HTTP/2 counts it: keys, values, and 32 bytes for each.
+pub(super) const METADATA_MAX: usize = 1_024 * 1_024;
 
 /// Metadata that a node gets: the path, the replicas that should have a write, and a name that all attempts of a call share.
 pub(super) const PATH_KEY: &str = "quorate-path";
@@ -19,14 +30,15 @@ pub(super) const REPLICAS_KEY: &str = "quorate-replicas";
 /// Metadata that node libraries need: how many nodes must apply a write, and where replicas find the primary.
 pub(super) const COPIES_KEY: &str = "quorate-copies";
 pub(super) const PRIMARY_ADDRESS_KEY: &str = "quorate-primary-address";
-
-/// The primary of a call: its handle, and the epoch log that supervisors have recorded for it.
-pub(super) type KnownPrimary = (NodeHandle<NodeChannel>, Option<EpochLogId>);
 pub(super) const REQUEST_ID_KEY: &str = "quorate-request-id";
 /// Metadata with which the primary names the storages that applied a write.
 pub(super) const APPLIED_KEY: &str = "quorate-applied";
 /// Metadata of a client that wants to read from the primary.
 pub(super) const READ_KEY: &str = "quorate-read";
+/// Trailer of a read whose replica was chosen without the database: the age of that knowledge in milliseconds.
+pub(super) const STALE_KEY: &str = "quorate-stale";
+/// The keys `quorate-*` of a client that reach the node.
+const OF_CLIENTS: [&str; 3] = [VIRTUAL_STORAGE, READ_KEY, REQUEST_ID_KEY];
 /// Characters that a list of names cannot contain.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b',').add(b'=');
 
@@ -77,31 +89,59 @@ impl ForWrite {
     }
 }
 
-/// Adds what a node needs to the metadata of a call: the epoch, the address of the primary, and the time that is left.
+/// Under which primary a call is sent.
+pub(super) struct Route<'a> {
+    pub(super) primary: &'a Primary,
+    /// Whether the database says that the primary is up to date. Only then replicas learn its address, from which they copy.
+    pub(super) is_source: bool,
+    pub(super) write: Option<&'a ForWrite>,
+}
+
+/// Adds what a node needs to the metadata of a call.
 pub(super) fn set(
     headers: &mut HeaderMap,
-    claim: &Claim,
-    primary: Option<&KnownPrimary>,
-    write: Option<&ForWrite>,
-    left: Duration,
-) {
+    Route { primary, is_source, write }: &Route<'_>,
+    supervisor: &Supervisor,
+    deadline: Option<Instant>,
+) -> Result<(), Status> {
     let mut metadata = MetadataMap::from_headers(std::mem::take(headers));
-    claim.attach(&mut metadata);
+    fencing::attach(primary, &mut metadata).map_err(|error| refusal::invalid(error.to_string()))?;
     *headers = metadata.into_headers();
-    if let Some((primary, log)) = primary {
-        headers.insert(PRIMARY_ADDRESS_KEY, encoded(&Source::new(primary.storage(), &primary.address()).target));
-        if let Some(log) = log {
-            headers.insert(PRIMARY_LOG_KEY, encoded(log.as_str()));
-        }
+    headers.insert(CALL_KEY, HeaderValue::from_static(if write.is_some() { "write" } else { "read" }));
+    if let Some(log) = supervisor.epoch_log(primary) {
+        headers.insert(PRIMARY_LOG_KEY, encoded(log.as_str()));
+    }
+    if *is_source
+        && let Some(node) = supervisor.node(&NodeId::new(primary.virtual_storage.clone(), primary.storage.clone()))
+    {
+        headers.insert(PRIMARY_ADDRESS_KEY, encoded(&Source::new(node.storage(), &node.address()).target));
     }
     if let Some(ForWrite { replicas, copies, .. }) = write {
         // Encoded already.
         headers.insert(REPLICAS_KEY, HeaderValue::try_from(replicas).unwrap_or(HeaderValue::from_static("")));
         headers.insert(COPIES_KEY, HeaderValue::from(*copies));
     }
-    if headers.contains_key("grpc-timeout") {
-        headers.insert("grpc-timeout", encoded(&format!("{}m", left.as_millis().max(1))));
+    if let Some(deadline) = deadline {
+        set_grpc_timeout(headers, deadline.saturating_duration_since(Instant::now()));
     }
+    Ok(())
+}
+
+/// Removes the keys that nodes take for the word of the router, or of another node.
+pub(super) fn strip(headers: &mut HeaderMap) {
+    let is_reserved = |key: &&HeaderName| key.as_str().starts_with("quorate-") && !OF_CLIENTS.contains(&key.as_str());
+    for key in headers.keys().filter(is_reserved).cloned().collect::<Vec<_>>() {
+        headers.remove(key);
+    }
+}
+
+pub(super) fn check_size(headers: &HeaderMap) -> Result<(), Status> {
+    let size: usize = headers.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum();
+    if size <= METADATA_MAX {
+        return Ok(());
+    }
+    let what = format!("the call has {size} bytes of metadata, and the router allows {METADATA_MAX}");
+    Err(refusal::status(Code::ResourceExhausted, refusal::INVALID_CALL, what))
 }
 
 pub(super) fn encoded(text: &str) -> HeaderValue {
@@ -109,20 +149,4 @@ pub(super) fn encoded(text: &str) -> HeaderValue {
     let encoded = utf8_percent_encode(text, UNSAFE).to_string();
     // Cannot fail: only printable ASCII is left.
     HeaderValue::try_from(encoded).unwrap_or_else(|_| HeaderValue::from_static(""))
-}
-
-/// The time that a client gives its call: at most eight digits and a unit.
-pub(super) fn time_left(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (amount, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let amount: u64 = amount.parse().ok()?;
-    Some(match unit {
-        "H" => Duration::from_secs(amount.saturating_mul(3_600)),
-        "M" => Duration::from_secs(amount.saturating_mul(60)),
-        "S" => Duration::from_secs(amount),
-        "m" => Duration::from_millis(amount),
-        "u" => Duration::from_micros(amount),
-        "n" => Duration::from_nanos(amount),
-        _ => return None,
-    })
 }

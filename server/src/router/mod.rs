@@ -20,29 +20,41 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `call` | what happens to one call: waiting, sending, repeating |
-//! | `options`, `target`, `metadata` | which calls write, which repository a call is for, and what nodes are told |
-//! | `request`, `answer` | bodies that can be sent again, and final statuses that wait for an acknowledgement |
-//! | `acknowledge` | many acknowledgements in one transaction |
+//! | `service` | takes a call, and refuses what clients must not reach |
+//! | `options`, `target`, `field`, `metadata` | which calls write, which repository a call is for, and what nodes are told |
+//! | `read`, `write` | the way of each kind of call |
+//! | `call`, `retry` | one attempt, and what follows if it fails |
+//! | `replay`, `response` | requests that can be sent again, and responses whose status waits for an acknowledgement |
+//! | `acknowledge` | group commit of acknowledgements |
+//! | `reconcile` | makes replicas equal after a write that was not acknowledged |
+//! | `standard`, `reflection` | health checks and reflection |
 //! | `local` | a router over connections that it is given |
 //! | `nodes`, `hosts` | connections to nodes, and which of them should have a repository |
 //! | `refusal` | errors with their reasons |
 //! | `record`, `waiting` | metrics, and the calls that wait, for `quorate status` and the page |
 
 mod acknowledge;
-mod answer;
 mod call;
+mod field;
 mod hosts;
 mod local;
 mod metadata;
 mod nodes;
 mod options;
 mod port;
+mod read;
+mod reconcile;
 mod record;
+mod reflection;
 mod refusal;
-mod request;
+mod replay;
+mod response;
+mod retry;
+mod service;
+mod standard;
 mod target;
 mod waiting;
+mod write;
 
 pub use local::LocalRouter;
 pub use options::{FieldPath, RouterOptions};
@@ -52,13 +64,14 @@ pub use waiting::RouterStatus;
 pub(crate) use waiting::Waiting;
 
 use crate::background::Background;
-use call::{Calls, Shared};
-use hyper::{server::conn::http2, service::service_fn};
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::graceful::{GracefulConnection, GracefulShutdown},
 };
 use quorate::Supervisor;
+use reconcile::Reconciler;
+use service::{Calls, Shared};
 use std::{
     convert::Infallible,
     io,
@@ -75,15 +88,25 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
+use tonic::body::Body;
 
 /// Maximum number of calls in progress on one connection of a client. Further ones wait at the client.
 const STREAMS_MAX: u32 = 4_096;
-/// Maximum number of bytes of one call, and of all calls of a connection, that the router takes before a node does.
-const WINDOWS: (u32, u32) = (1_024 * 1_024, 64 * 1_024 * 1_024);
-/// An idle client is asked after this time whether it still lives, and may take this long to answer.
-const ALIVE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(20));
-/// How long calls in progress may go on after a stop.
-const STOP_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of bytes of one call that the router takes before a node does.
+const STREAM_WINDOW: u32 = 1_024 * 1_024;
+/// The same for all calls of a connection.
+const CONNECTION_WINDOW: u32 = 64 * 1_024 * 1_024;
+/// Maximum number of calls of one connection that are cancelled before the router has seen them. Then it closes the connection.
+const CANCELLED_MAX: usize = 4 * STREAMS_MAX as usize;
+/// An idle client is pinged after this time.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The phases of a stop, each with the time for which calls go on in it.
+const STOP: [(Phase, Duration); 3] = [
+    (Phase::Stops, Duration::from_secs(5)),
+    (Phase::EndsReads, Duration::from_secs(15)),
+    (Phase::EndsWrites, Duration::from_secs(1)),
+];
 /// Pause after a connection could not be accepted, as without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -96,11 +119,16 @@ pub struct Router {
     ended: mpsc::Receiver<()>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Runs,
-    /// Calls in progress go on for a while.
+    /// No new calls are accepted.
     Stops,
+    /// Reads end with a status.
+    EndsReads,
+    /// Writes end with a status, too.
+    EndsWrites,
+    /// The connections are closed.
     Ended,
 }
 
@@ -116,23 +144,21 @@ impl Router {
         let threads = options.threads.or_else(|| available_parallelism().ok().map(usize::from)).unwrap_or(1);
         let (phase, phases) = watch::channel(Phase::Runs);
         let (running, ended) = mpsc::channel(1);
-        let waiting = Arc::new(Waiting::new(supervisor.meter().clone()));
-        let acknowledging = Background::start("quorate-acks", 0)?;
-        let shared = Shared::new(supervisor, options, Arc::clone(&waiting), &acknowledging);
-        for _ in 0..threads {
+        let shared = Shared::new(supervisor, options, phases, &Background::start("quorate-acks", 0)?);
+        for thread in 0..threads {
             // All that belongs to a connection stays on one thread, because waking another one costs more than the work of a call.
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let (listener, tls, shared) = (listener.try_clone()?, tls.clone(), shared.clone());
-            let (phases, running) = (phases.clone(), running.clone());
+            let running = running.clone();
             thread::Builder::new().name("quorate-router".to_owned()).spawn(move || {
-                if let Err(error) = runtime.block_on(serve(listener, tls, shared, phases)) {
+                if let Err(error) = runtime.block_on(serve(listener, tls, shared, thread == 0)) {
                     tracing::error!(%error, "a thread of the router has ended");
                 }
                 drop(running);
             })?;
         }
         tracing::info!(%address, threads, "the router is served");
-        Ok(Router { address, waiting, phase, ended })
+        Ok(Router { address, waiting: shared.waiting, phase, ended })
     }
 
     /// Where clients connect.
@@ -151,12 +177,16 @@ impl Router {
         Arc::clone(&self.waiting)
     }
 
-    /// Accepts no more calls, and returns when those in progress have ended, after 5 seconds at the latest. Stop it before the
-    /// supervisor.
+    /// Accepts no more calls, and returns when those in progress have ended. Ends reads after 5 seconds, and writes after 20 with
+    /// `OUTCOME_UNKNOWN`. Stop it before the supervisor.
     pub async fn stop(mut self) {
         self.waiting.close();
-        self.phase.send_replace(Phase::Stops);
-        let _ = timeout(STOP_MAX + Duration::from_secs(1), self.ended.recv()).await;
+        for (phase, lasting) in STOP {
+            self.phase.send_replace(phase);
+            if timeout(lasting, self.ended.recv()).await.is_ok() {
+                return;
+            }
+        }
     }
 }
 
@@ -171,17 +201,23 @@ fn serve_calls(
     socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     calls: Arc<Calls>,
 ) -> impl GracefulConnection<Error = hyper::Error> + Send {
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: http::Request<Incoming>| {
         let calls = Arc::clone(&calls);
-        async move { Ok::<_, Infallible>(calls.answer(request).await) }
+        async move { Ok::<_, Infallible>(calls.respond(request.map(Body::new)).await) }
     });
     http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_MAX)
-        .initial_stream_window_size(WINDOWS.0)
-        .initial_connection_window_size(WINDOWS.1)
-        .keep_alive_interval(ALIVE.0)
-        .keep_alive_timeout(ALIVE.1)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        // More than the limit, so that a call beyond it gets a status that names it.
+        .max_header_list_size(4 * metadata::METADATA_MAX as u32)
+        .max_pending_accept_reset_streams(CANCELLED_MAX)
+        // The default is a total for the connection's life, after which all its calls fail.
+        .max_local_error_reset_streams(None)
+        .auto_date_header(false)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .serve_connection(TokioIo::new(socket), service)
 }
 
@@ -190,10 +226,14 @@ async fn serve(
     listener: std::net::TcpListener,
     tls: Option<TlsAcceptor>,
     shared: Shared,
-    mut phases: watch::Receiver<Phase>,
+    reconciles: bool,
 ) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
+    let mut phases = shared.phases.clone();
     let (calls, connections) = (Arc::new(Calls::new(shared)), GracefulShutdown::new());
+    if reconciles {
+        tokio::spawn(Reconciler::run(Arc::clone(&calls)));
+    }
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -220,7 +260,7 @@ async fn serve(
     drop(listener);
     let dropped = async { drop(phases.wait_for(|phase| *phase == Phase::Ended).await) };
     tokio::select! {
-        _ = timeout(STOP_MAX, connections.shutdown()) => {}
+        () = connections.shutdown() => {}
         () = dropped => {}
     }
     Ok(())

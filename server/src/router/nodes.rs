@@ -1,7 +1,7 @@
 //! The router's own connections to nodes.
 //!
-//! Many servers let all calls of a connection wait if one of them reads its messages slowly. So calls that are long, or do not end at
-//! once, have connections of their own.
+//! A node limits the streams of each connection, and the router's calls are those of many clients. So it opens another connection when
+//! one is full: otherwise open watches would keep all other calls waiting.
 
 use quorate::{
     Supervisor,
@@ -15,54 +15,80 @@ use quorate::{
 };
 use std::{
     collections::HashMap,
-    sync::{
-        Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::time::Instant;
 use tonic::Status;
 use tower::Layer as _;
 
-/// Number of connections for long calls to one node.
+/// Number of connections over which long calls to one node are spread before they share one.
 const FOR_LONG_CALLS: usize = 4;
+/// Maximum number of connections of one lane to one node.
+const CONNECTIONS_MAX: usize = 1_024;
+/// Time without a call after which a connection beyond the first of its lane is closed.
+const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Pause between two attempts to connect to a node for calls that wait for it. Other calls leave longer pauses.
 const HURRY: Duration = Duration::from_millis(10);
+
+/// Calls of different lanes never share a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Short reads. A node may close a connection on which many calls are cancelled, which must not end writes.
+    Reads,
+    /// Short writes.
+    Writes,
+    /// Requests that are long, or do not end at once. Many servers let all calls of a connection wait if one reads its messages slowly.
+    Long,
+}
+
+/// One of the streams that a connection may have, until it is dropped.
+pub(super) struct Slot {
+    _taken: Arc<()>,
+}
 
 /// The open connections. Clones share them.
 #[derive(Clone)]
 pub(super) struct Nodes {
     supervisor: Supervisor,
-    open: Arc<RwLock<HashMap<NodeId, Arc<Node>>>>,
+    open: Arc<Mutex<HashMap<NodeId, Node>>>,
 }
 
 struct Node {
     address: NodeAddress,
     token: Option<Secret>,
-    /// The first is for short calls.
-    links: Vec<Link<NodeChannel>>,
-    /// Counts long calls, to take the connections in turn.
-    turn: AtomicUsize,
-    /// When a repeated call was last allowed to connect at once.
-    hurried: Mutex<Instant>,
+    lanes: [Vec<Pooled>; 3],
+    /// When a retried call was last allowed to connect at once.
+    hurried: Instant,
     /// Counts failed calls for the supervisor, which may vote the node down.
     errors: TrackErrors,
 }
 
-impl Node {
-    fn connection(&self, is_short: bool, is_repeated: bool) -> Option<Tracked<Connection>> {
-        let turn = || 1 + self.turn.fetch_add(1, Ordering::Relaxed) % FOR_LONG_CALLS;
-        let link = self.links.get(if is_short { 0 } else { turn() })?;
-        if is_repeated {
-            let mut hurried = self.hurried.lock().unwrap_or_else(PoisonError::into_inner);
-            if hurried.elapsed() >= HURRY {
-                *hurried = Instant::now();
-                link.connection.borrow().get_ref().end_pause();
-            }
-        }
-        Some(self.errors.layer(link.connection.borrow().get_ref().clone()))
+struct Pooled {
+    link: Link<NodeChannel>,
+    /// Each call in progress has a clone.
+    slots: Arc<()>,
+    used: Instant,
+}
+
+impl Pooled {
+    fn calls(&self) -> usize {
+        Arc::strong_count(&self.slots) - 1
     }
+
+    fn has_room(&self) -> bool {
+        self.calls() < self.link.connection.borrow().get_ref().max_concurrent_streams().max(1) as usize
+    }
+}
+
+/// The connection of a lane that takes the next call. `None`: it needs a new one.
+fn choose(pool: &[Pooled], lane: Lane) -> Option<usize> {
+    let mut with_room = pool.iter().enumerate().filter(|(_, pooled)| pooled.has_room());
+    if lane != Lane::Long {
+        return with_room.next().map(|(place, _)| place);
+    }
+    let (place, pooled) = with_room.min_by_key(|(_, pooled)| pooled.calls())?;
+    (pooled.calls() == 0 || pool.len() >= FOR_LONG_CALLS).then_some(place)
 }
 
 impl Nodes {
@@ -72,35 +98,45 @@ impl Nodes {
         nodes
     }
 
-    /// The connection to a node. Opens a new one after a reload with another address or token. `is_repeated`: the call waits for the node,
-    /// which may just have returned.
+    fn open(&self) -> MutexGuard<'_, HashMap<NodeId, Node>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A connection to a node with room for one more call. Opens new ones after a reload with another address or token. `is_retried`: the
+    /// call waits for the node, which may just have returned.
     pub(super) fn connection(
         &self,
         node: &NodeHandle<NodeChannel>,
-        is_short: bool,
-        is_repeated: bool,
-    ) -> Result<Tracked<Connection>, Status> {
-        let (address, token) = (node.address(), node.token());
-        let known = self.open.read().unwrap_or_else(PoisonError::into_inner).get(node.node()).cloned();
-        let known = known.filter(|known| known.address == address && known.token == token);
-        if let Some(connection) = known.and_then(|known| known.connection(is_short, is_repeated)) {
-            return Ok(connection);
+        lane: Lane,
+        is_retried: bool,
+    ) -> Result<(Tracked<Connection>, Slot), Status> {
+        let (address, token, now) = (node.address(), node.token(), Instant::now());
+        let mut open = self.open();
+        if open.get(node.node()).is_some_and(|known| known.address != address || known.token != token) {
+            open.remove(node.node());
         }
-        let unusable = |error: &dyn std::fmt::Display| Status::unavailable(error.to_string());
-        let links = (0..=FOR_LONG_CALLS).map(|_| self.supervisor.open_link(node)).collect::<Result<_, _>>();
-        let links = links.map_err(|error| unusable(&error))?;
-        let errors = TrackErrors::new(node.traffic(), Arc::new(ByName));
-        let opened = Arc::new(Node {
-            address,
-            token,
-            links,
-            turn: AtomicUsize::new(0),
-            hurried: Mutex::new(Instant::now()),
-            errors,
+        let known = open.entry(node.node().clone()).or_insert_with(|| {
+            let errors = TrackErrors::new(node.traffic(), Arc::new(ByName));
+            Node { address, token, lanes: Default::default(), hurried: now, errors }
         });
-        let connection = opened.connection(is_short, false).ok_or_else(|| unusable(&"no connection"))?;
-        self.open.write().unwrap_or_else(PoisonError::into_inner).insert(node.node().clone(), opened);
-        Ok(connection)
+        let pool = &mut known.lanes[lane as usize];
+        while pool.len() > 1 && pool.pop_if(|last| last.calls() == 0 && now - last.used > IDLE_MAX).is_some() {}
+        let place = choose(pool, lane).unwrap_or(pool.len());
+        if place == CONNECTIONS_MAX {
+            return Err(Status::unavailable(format!("{CONNECTIONS_MAX} connections to {} are full", node.storage())));
+        }
+        if place == pool.len() {
+            let link = self.supervisor.open_link(node).map_err(|error| Status::unavailable(error.to_string()))?;
+            pool.push(Pooled { link, slots: Arc::default(), used: now });
+        }
+        let pooled = &mut pool[place];
+        pooled.used = now;
+        let connection = pooled.link.connection.borrow().get_ref().clone();
+        if is_retried && now - known.hurried >= HURRY {
+            known.hurried = now;
+            connection.end_pause();
+        }
+        Ok((known.errors.layer(connection), Slot { _taken: Arc::clone(&pooled.slots) }))
     }
 
     /// Whether the quorum considers the node down.
@@ -108,7 +144,7 @@ impl Nodes {
         self.supervisor.health_consensus().is_some_and(|consensus| consensus.verdict(node) == Verdict::Unhealthy)
     }
 
-    /// Ends the calls to each node that is voted down: a frozen one never answers. Returns when the supervisor has ended.
+    /// Ends the calls to each node that is voted down: a frozen one never responds. Returns when the supervisor has ended.
     async fn end_calls(self) {
         let mut consensus = self.supervisor.consensus();
         let mut ended = std::pin::pin!(self.supervisor.until_ended());
@@ -118,22 +154,16 @@ impl Nodes {
                 _ = &mut ended => return,
                 changed = consensus.changed() => if changed.is_err() { return },
             }
-            let open: Vec<_> = {
-                let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
-                open.iter().map(|(node, opened)| (node.clone(), Arc::clone(opened))).collect()
-            };
-            for (node, opened) in open {
-                if self.is_down(&node) {
-                    for link in &opened.links {
+            self.open().retain(|node, known| {
+                if self.is_down(node) {
+                    for Pooled { link, .. } in known.lanes.iter().flatten() {
                         link.probe.end_calls();
                         // The connection to a frozen machine would never recover.
                         link.probe.reconnect();
                     }
                 }
-                if self.supervisor.node(&node).is_none() {
-                    self.open.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
-                }
-            }
+                self.supervisor.node(node).is_some()
+            });
         }
     }
 }

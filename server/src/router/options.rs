@@ -50,6 +50,9 @@ pub struct RouterOptions {
     /// How long a call waits for a node that can answer it. Default 10 s.
     #[serde(deserialize_with = "duration")]
     pub hold: Duration,
+    /// Whether reads go on from cached knowledge while this router does not reach the database. They may then miss writes, and have the
+    /// trailer `quorate-stale`. Default `true`; with `false` they wait and fail like writes.
+    pub stale_reads: bool,
     /// Number of threads. Default: one for each processor.
     pub threads: Option<usize>,
 }
@@ -70,6 +73,7 @@ impl Default for RouterOptions {
             repeatable: Vec::new(),
             copies: None,
             hold: Duration::from_secs(10),
+            stale_reads: true,
             threads: None,
         }
     }
@@ -122,14 +126,16 @@ impl RouterOptions {
         problems
     }
 
+    /// `None`: a health check or reflection, which no pattern can claim.
     pub(super) fn kind(&self, path: &str) -> Option<Traffic> {
-        if is_listed(&self.writes, path) {
-            Some(Traffic::Write)
+        let guess = ByName.classify(path)?;
+        Some(if is_listed(&self.writes, path) {
+            Traffic::Write
         } else if is_listed(&self.reads, path) {
-            Some(Traffic::Read)
+            Traffic::Read
         } else {
-            ByName.classify(path)
-        }
+            guess
+        })
     }
 
     pub(super) fn is_repeatable(&self, path: &str) -> bool {
@@ -232,7 +238,7 @@ mod tests {
     #[test]
     fn listed_methods_come_before_guesses_and_writes_before_reads() {
         let options = RouterOptions {
-            reads: vec!["/a.B/*".to_owned()],
+            reads: vec!["/a.B/*".to_owned(), "/grpc.*/Check".to_owned()],
             writes: vec!["/a.B/GetAndDelete".to_owned()],
             ..RouterOptions::default()
         };
@@ -241,6 +247,7 @@ mod tests {
             ("/a.B/GetAndDelete", Some(Traffic::Write)),
             ("/a.C/Get", Some(Traffic::Read)),
             ("/a.C/Transform", Some(Traffic::Write)),
+            ("/grpc.examples.C/Transform", Some(Traffic::Write)),
             ("/grpc.health.v1.Health/Check", None),
         ] {
             assert_eq!(options.kind(path), kind, "{path}");

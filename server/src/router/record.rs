@@ -18,7 +18,7 @@ pub(super) struct Record {
     node: Option<NodeId>,
     added: Duration,
     /// Whether an attempt has failed.
-    is_repeated: bool,
+    is_retried: bool,
 }
 
 impl Record {
@@ -27,19 +27,7 @@ impl Record {
             Traffic::Read => "read",
             Traffic::Write => "write",
         };
-        Self {
-            meter: Some(meter),
-            kind,
-            arrived: Instant::now(),
-            node: None,
-            added: Duration::ZERO,
-            is_repeated: false,
-        }
-    }
-
-    /// The same call, for the end of its answer. Nothing more is recorded here.
-    pub(super) fn take(&mut self) -> Self {
-        Self { meter: self.meter.take(), node: self.node.take(), ..*self }
+        Self { meter: Some(meter), kind, arrived: Instant::now(), node: None, added: Duration::ZERO, is_retried: false }
     }
 
     /// The call is sent to this node.
@@ -52,12 +40,16 @@ impl Record {
         self.added += more;
     }
 
-    pub(super) fn is_repeated(&self) -> bool {
-        self.is_repeated
+    pub(super) fn is_retried(&self) -> bool {
+        self.is_retried
     }
 
-    pub(super) fn repeated(&mut self) {
-        self.is_repeated = true;
+    pub(super) fn retried(&mut self) {
+        // A call that has only waited for a primary is sent for the first time.
+        if self.node.is_none() {
+            return;
+        }
+        self.is_retried = true;
         if let Some(to) = self.meter.as_ref().and_then(Meter::recorder) {
             to.count(&metrics::ROUTED_REPEATS, &[self.kind], 1);
         }

@@ -6,7 +6,7 @@ use quorate::{
     fencing::{ERROR_DOMAIN, FenceRefusal},
     rules::epoch::Epoch,
 };
-use std::collections::HashMap;
+use std::{collections::HashMap, error::Error as _, iter::successors};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -24,6 +24,8 @@ pub(super) const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 pub(super) const APPLIED_MISSING: &str = "APPLIED_MISSING";
 /// No node could answer in time. The call had no effect.
 pub(super) const NO_NODE: &str = "NO_NODE";
+/// The replica that served a stream has missed a write.
+pub(super) const REPLICA_OUTDATED: &str = "REPLICA_OUTDATED";
 
 pub(super) fn status(code: Code, reason: &str, message: impl Into<String>) -> Status {
     let details = ErrorDetails::with_error_info(reason, ERROR_DOMAIN, HashMap::new());
@@ -44,6 +46,44 @@ pub(super) fn outcome_unknown(why: Status) -> Status {
     }
     let why = format!("the write may have been applied, but does not count: {}", why.message());
     status(Code::Aborted, OUTCOME_UNKNOWN, why)
+}
+
+/// The client's deadline has passed. The reason says whether a write may have had an effect.
+pub(super) fn deadline_exceeded(may_be_applied: bool) -> Status {
+    if may_be_applied {
+        status(Code::DeadlineExceeded, OUTCOME_UNKNOWN, "the deadline has passed; the write may have been applied")
+    } else {
+        status(Code::DeadlineExceeded, NO_NODE, "the deadline has passed")
+    }
+}
+
+pub(super) fn stops() -> Status {
+    status(Code::Unavailable, NO_NODE, "the router stops: use another one")
+}
+
+pub(super) fn unknown_method(path: &str) -> Status {
+    status(Code::Unimplemented, INVALID_CALL, format!("{path:?} is no method that clients can call"))
+}
+
+pub(super) fn too_much_read_ahead(limit: usize) -> Status {
+    let what = format!("first messages of {} MiB wait already to be searched for their paths", limit >> 20);
+    status(Code::Unavailable, TOO_MANY_WAIT, what)
+}
+
+/// Whether the node has reset this one stream, as after a panic of its service, or for metadata beyond its limit.
+pub(super) fn is_reset(status: &Status) -> bool {
+    let mut errors =
+        successors(status.source(), |&error| error.source()).filter_map(|error| error.downcast_ref::<h2::Error>());
+    errors.any(|error| error.is_reset() && error.is_remote() && error.reason() != Some(h2::Reason::REFUSED_STREAM))
+}
+
+/// What a client would see directly when a response breaks off: UNAVAILABLE, unless the node has reset the stream.
+pub(super) fn broken(status: Status) -> Status {
+    if status.source().is_none() || is_reset(&status) {
+        Status::with_details(status.code(), status.message(), status.details().to_vec().into())
+    } else {
+        Status::unavailable(format!("the connection to the node broke: {}", status.message()))
+    }
 }
 
 /// An error of the supervisor. Its reason is the error's code.

@@ -1,6 +1,6 @@
 //! The calls that wait for a primary or an up-to-date replica.
 
-use super::refusal::{self, NO_NODE, TOO_MANY_WAIT};
+use super::refusal::{self, TOO_MANY_WAIT};
 use crate::words::millis;
 use quorate::{
     rules::election::Target,
@@ -83,7 +83,7 @@ impl Waiting {
     pub(super) fn begin(self: &Arc<Self>, target: &Target) -> Result<Waits, Status> {
         let mut calls = self.calls();
         if calls.is_closed {
-            return Err(refusal::status(Code::Unavailable, NO_NODE, "the router stops: use another one"));
+            return Err(refusal::stops());
         }
         if calls.total >= WAITING_MAX {
             let message = format!("{WAITING_MAX} calls wait already for a node that can answer them");

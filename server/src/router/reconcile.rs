@@ -1,0 +1,196 @@
+//! Makes replicas equal after a write that was not acknowledged: some may have it and others not, while all count as up to date.
+//!
+//! Any later write does that, because a replica that differs refuses it and is recorded as outdated. So if none comes, the router sends one
+//! that changes nothing, `quorate.node.v1.Node/Reconcile`, until the database acknowledges it.
+
+use super::{
+    call::{Call, Retries},
+    metadata::{PATH_KEY, encoded},
+    record::Record,
+    replay::ReplayBody,
+    response,
+    retry::Failure,
+    service::Calls,
+};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use http_body_util::Full;
+use quorate::{
+    Error,
+    fencing::FenceRefusal,
+    rules::{election::Target, health::error_tracker::Traffic},
+    telemetry::Meter,
+};
+use std::{
+    collections::{HashMap, VecDeque},
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until, timeout},
+};
+use tonic::{Code, body::Body, codegen::Bytes};
+
+const METHOD: &str = "/quorate.node.v1.Node/Reconcile";
+/// The pause before each attempt.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Maximum time of an attempt. The primary waits up to ten seconds for an earlier write.
+const ATTEMPT_MAX: Duration = Duration::from_secs(15);
+/// Maximum number of attempts at a time.
+const CONCURRENCY: usize = 32;
+/// Maximum number of repositories that wait.
+const PENDING_MAX: usize = 100_000;
+
+/// The repositories whose replicas may differ.
+#[derive(Default)]
+pub(super) struct Reconciler {
+    pending: Mutex<Pending>,
+    added: Notify,
+}
+
+#[derive(Default)]
+struct Pending {
+    /// Each repository that is in `queue` or being reconciled, with the end of its last unacknowledged write. `None`: a later write has
+    /// settled it.
+    since: HashMap<Target, Option<Instant>>,
+    /// With the time of the next attempt, earliest first.
+    queue: VecDeque<(Instant, Target)>,
+}
+
+impl Reconciler {
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A write has ended without an acknowledgement.
+    pub(super) fn schedule(&self, target: &Target) {
+        let (mut pending, now) = (self.pending(), Instant::now());
+        if let Some(since) = pending.since.get_mut(target) {
+            *since = Some(now);
+        } else if pending.since.len() < PENDING_MAX {
+            pending.since.insert(target.clone(), Some(now));
+            pending.queue.push_back((now + PAUSE, target.clone()));
+            self.added.notify_one();
+        }
+    }
+
+    /// A write that was sent at `began` was acknowledged.
+    pub(super) fn settle(&self, target: &Target, began: Instant) {
+        if let Some(since) = self.pending().since.get_mut(target) {
+            since.take_if(|since| *since < began);
+        }
+    }
+
+    /// The next repository that is due.
+    async fn next(&self) -> Target {
+        loop {
+            let due = self.pending().queue.front().map(|(due, _)| *due);
+            match due {
+                Some(due) => sleep_until(due).await,
+                None => self.added.notified().await,
+            }
+            let mut pending = self.pending();
+            let Some((_, target)) = pending.queue.pop_front_if(|(due, _)| *due <= Instant::now()) else { continue };
+            if pending.keeps(&target) {
+                return target;
+            }
+        }
+    }
+
+    /// Reconciles repositories until the supervisor ends.
+    pub(super) async fn run(calls: Arc<Calls>) {
+        let (this, mut attempts) = (&calls.reconciler, FuturesUnordered::new());
+        let mut ended = pin!(calls.supervisor.until_ended());
+        loop {
+            tokio::select! {
+                biased;
+                _ = &mut ended => return,
+                Some(target) = attempts.next() => {
+                    let mut pending = this.pending();
+                    if pending.keeps(&target) {
+                        pending.queue.push_back((Instant::now() + PAUSE, target));
+                    }
+                }
+                target = this.next(), if attempts.len() < CONCURRENCY => attempts.push(async {
+                    let began = Instant::now();
+                    if timeout(ATTEMPT_MAX, reconcile(&calls, &target)).await == Ok(Attempt::Last) {
+                        this.settle(&target, began);
+                    }
+                    target
+                }),
+            }
+        }
+    }
+}
+
+impl Pending {
+    /// Whether a repository still needs an attempt. Forgets it otherwise.
+    fn keeps(&mut self, target: &Target) -> bool {
+        let is_due = self.since.get(target).is_some_and(Option::is_some);
+        if !is_due {
+            self.since.remove(target);
+        }
+        is_due
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Attempt {
+    /// It has succeeded, or never will.
+    Last,
+    Failed,
+}
+
+async fn reconcile(calls: &Calls, target: &Target) -> Attempt {
+    let Some(mut call) = call(calls, target) else { return Attempt::Last };
+    let Ok(primary) = calls.confirmed_primary(&call, false).await else {
+        let is_gone = matches!(calls.supervisor.primary(target).await, Err(Error::RepositoryNotFound));
+        return if is_gone { Attempt::Last } else { Attempt::Failed };
+    };
+    let began = Instant::now();
+    let mut response = match calls.send_write(&mut call, &primary).await {
+        Ok(response) => response,
+        Err(failed) => return if failed.failure == Failure::Final { Attempt::Last } else { Attempt::Failed },
+    };
+    let finished = response.finish().await;
+    let (Ok(()), Some(trailers)) = (finished, response.trailers()) else { return Attempt::Failed };
+    let status = response::status(trailers);
+    match status.code() {
+        Code::Ok => match calls.acknowledge(target, &primary, began, [trailers, &response.head.headers]).await {
+            Err(status) if status.code() == Code::Aborted => Attempt::Failed,
+            Ok(()) | Err(_) => Attempt::Last,
+        },
+        Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::FailedPrecondition => Attempt::Failed,
+        _ if FenceRefusal::refused_by(&status).is_some() => Attempt::Failed,
+        _ => {
+            let (repository, node, status) = (call.path.as_str(), primary.storage.as_str(), status.message());
+            tracing::warn!(
+                repository,
+                node,
+                status,
+                "replicas may differ until the next write: the node does not reconcile them"
+            );
+            Attempt::Last
+        }
+    }
+}
+
+fn call(calls: &Calls, target: &Target) -> Option<Call> {
+    let Target::Path(_, path) = target else { return None };
+    let request = http::Request::post(METHOD).header("content-type", "application/grpc").header("te", "trailers");
+    let (head, ()) = request.header(PATH_KEY, encoded(path.as_str())).body(()).ok()?.into_parts();
+    // One empty message.
+    let body = Body::new(Full::new(Bytes::from_static(&[0; 5])));
+    Some(Call {
+        head,
+        body: ReplayBody::new(body, calls.buffered.clone()),
+        target: target.clone(),
+        path: path.clone(),
+        deadline: None,
+        // It is no call of a client.
+        record: Record::new(Meter::default(), Traffic::Write),
+        is_idempotent: true,
+        retries: Retries::new(Duration::ZERO),
+    })
+}

@@ -1,0 +1,86 @@
+//! Health checks and reflection: the only calls that are for no repository.
+
+use super::{
+    Phase,
+    call::Interruption,
+    field,
+    nodes::Lane,
+    reflection,
+    refusal::{self, NO_NODE},
+    replay::ReplayBody,
+    response::{self, Ending, Next, Response},
+    service::{Calls, is_internal},
+};
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, request::Parts};
+use quorate::Supervisor;
+use std::future::poll_fn;
+use tonic::{Code, Status, body::Body};
+use tonic_health::{ServingStatus, pb::health_server::HealthServer, server::HealthService};
+use tower::Service as _;
+
+const HEALTH: &str = "/grpc.health.v1.Health/";
+
+/// The health of the router itself, for load balancers.
+pub(super) struct OwnHealth(HealthServer<HealthService>);
+
+impl OwnHealth {
+    pub(super) fn new(supervisor: &Supervisor) -> Self {
+        let (reporter, _) = tonic_health::server::health_reporter();
+        let (ended, health) = (supervisor.until_ended(), reporter.clone());
+        tokio::spawn(async move {
+            ended.await;
+            health.set_service_status("", ServingStatus::NotServing).await;
+        });
+        Self(HealthServer::new(HealthService::from_health_reporter(reporter)))
+    }
+}
+
+impl Calls {
+    /// The router reports its own health. All else is about the nodes' services, so any healthy node responds.
+    pub(super) async fn standard_call(&self, head: Parts, body: ReplayBody) -> Result<http::Response<Body>, Status> {
+        let method = head.uri.path().strip_prefix(HEALTH).map(str::to_owned);
+        let mut is_own = false;
+        if matches!(method.as_deref(), Some("Check" | "Watch")) {
+            let service = field::first_text(&body, &head.headers, &[1]).await?;
+            is_own = service.is_none_or(|service| is_internal(&service));
+        }
+        let request = http::Request::from_parts(head, body.replay().unwrap_or_default());
+        if is_own {
+            let Ok(response) = self.health.0.clone().call(request).await;
+            return Ok(response);
+        }
+        let nodes = self.supervisor.nodes();
+        let node = nodes.iter().find(|node| node.is_healthy() && self.supervisor.ended().is_none());
+        let node = node.ok_or_else(|| refusal::status(Code::Unavailable, NO_NODE, "no node is healthy"))?;
+        let (mut connection, slot) = self.nodes.connection(node, Lane::Long, false)?;
+        let responded = async {
+            poll_fn(|cx| connection.poll_ready(cx)).await?;
+            Response::begin(connection.call(request).await?, slot).await
+        };
+        let response = responded.await.map_err(refusal::broken)?;
+        let interruption = Box::pin(self.interruption(None, Phase::Stops));
+        let response = response.pass_on(Passing { _body: body, interruption }).await;
+        Ok(if method.is_some() { response } else { reflection::without_internal(response) })
+    }
+}
+
+/// A response that passes as it is.
+struct Passing {
+    _body: ReplayBody,
+    interruption: BoxFuture<'static, Interruption>,
+}
+
+impl Ending for Passing {
+    async fn next(&mut self, response: &mut Response) -> Next {
+        tokio::select! {
+            biased;
+            next = response.next() => next,
+            why = &mut self.interruption => Next::End(Err(why.status(false))),
+        }
+    }
+
+    async fn end(self, last: Result<HeaderMap, Status>, _: &mut Response) -> Result<HeaderMap, Status> {
+        Ok(last.unwrap_or_else(|status| response::trailers(&refusal::broken(status))))
+    }
+}

@@ -1,0 +1,282 @@
+//! A write goes to the primary, and succeeds only after the database has acknowledged it.
+
+use super::{
+    Phase,
+    call::{BACKOFF_MAX, Call, Failed, Interruption, Wait},
+    metadata::{APPLIED_KEY, ForWrite, Route, applied},
+    refusal::{self, APPLIED_MISSING},
+    response::{self, Ending, Next, Response},
+    retry::Failure,
+    service::Calls,
+};
+use futures_util::future::BoxFuture;
+use http::HeaderMap;
+use quorate::{
+    Error, Written,
+    actors::NodeHandle,
+    fencing::FenceRefusal,
+    rules::{
+        cache::lookup::{Freshness, Source},
+        election::{Primary, Target},
+        ids::NodeId,
+    },
+    store::{NewRepository, Refused},
+};
+use std::sync::Arc;
+use tokio::time::Instant;
+use tonic::{Code, Status, body::Body};
+
+/// Codes with which a service may have failed in the middle of a change.
+const UNCONTROLLED: [Code; 6] =
+    [Code::Unknown, Code::Internal, Code::DataLoss, Code::Unavailable, Code::Cancelled, Code::DeadlineExceeded];
+
+/// A write in progress. If it is dropped while some replicas may have it unacknowledged, its repository is reconciled.
+pub(super) struct Write {
+    calls: Arc<Calls>,
+    call: Call,
+    /// Whether an attempt that has ended may have been applied.
+    was_applied: bool,
+    /// The primary of the attempt that has a response, and when it was sent.
+    attempt: Option<(Arc<Primary>, Instant)>,
+    is_acknowledged: bool,
+}
+
+impl Drop for Write {
+    fn drop(&mut self) {
+        if self.may_be_applied() && !self.is_acknowledged {
+            self.calls.reconciler.schedule(&self.call.target);
+        }
+    }
+}
+
+impl Write {
+    pub(super) fn new(calls: Arc<Calls>, call: Call) -> Self {
+        Self { calls, call, was_applied: false, attempt: None, is_acknowledged: false }
+    }
+
+    fn may_be_applied(&self) -> bool {
+        self.was_applied || self.call.body.is_delivered()
+    }
+
+    /// Ends the current attempt, so that nothing more reaches the node, and returns the status for the client.
+    fn interrupted(&mut self, why: Interruption) -> Status {
+        self.was_applied |= self.call.body.withdraw();
+        why.status(self.was_applied)
+    }
+
+    pub(super) async fn respond(mut self) -> http::Response<Body> {
+        let mut interruption = Box::pin(self.calls.interruption(self.call.deadline, Phase::EndsWrites));
+        let responded = tokio::select! {
+            biased;
+            responded = self.until_response() => responded,
+            why = &mut interruption => Err(self.interrupted(why)),
+        };
+        match responded {
+            Ok(response) => {
+                self.call.body.commit();
+                response.pass_on(Responding { write: self, interruption }).await
+            }
+            Err(status) => {
+                self.call.record.end(status.code());
+                status.into_http()
+            }
+        }
+    }
+
+    /// Retries until a response is worth passing on.
+    async fn until_response(&mut self) -> Result<Response, Status> {
+        loop {
+            let mut failed = match self.try_once().await {
+                Ok(response) => return Ok(response),
+                Err(failed) => failed,
+            };
+            self.was_applied |= failed.failure == Failure::Lost;
+            if let Some((primary, _)) = self.attempt.take() {
+                let known = refusal::known_epoch(&failed.status).filter(|known| Some(*known) > primary.epoch);
+                failed.wait = known.map_or(Wait::later_than(primary.epoch), Wait::Epoch);
+            }
+            self.calls.before_retry(&mut self.call, failed, self.was_applied).await?;
+        }
+    }
+
+    async fn try_once(&mut self) -> Result<Response, Failed> {
+        let calls = Arc::clone(&self.calls);
+        let primary = calls.confirmed_primary(&self.call, calls.options.create).await?;
+        let began = Instant::now();
+        self.attempt = Some((Arc::clone(&primary), began));
+        let mut response = calls.send_write(&mut self.call, &primary).await?;
+        let lost = |status| Failed::new(Failure::Lost, status);
+        if self.call.is_idempotent {
+            response.finish().await.map_err(lost)?;
+        }
+        let Some(trailers) = response.trailers() else { return Ok(response) };
+        if response::code(trailers) == Code::Ok {
+            if self.call.is_idempotent {
+                self.acknowledge(trailers, &response.head.headers).await.map_err(lost)?;
+            }
+            return Ok(response);
+        }
+        let status = response::status(trailers);
+        if let Some(failure) = fence_failure(&status, &primary) {
+            return Err(Failed::new(failure, status));
+        }
+        // A node that shuts down ends its calls like this. If it stays primary, the status is the service's own.
+        if status.code() == Code::Unavailable
+            && self.call.is_idempotent
+            && let Wait::Epoch(later) = Wait::later_than(primary.epoch)
+            && calls.supervisor.await_primary(&self.call.target, Some(later), BACKOFF_MAX).await.is_ok()
+        {
+            return Err(lost(status));
+        }
+        Ok(response)
+    }
+
+    async fn acknowledge(&mut self, trailers: &HeaderMap, headers: &HeaderMap) -> Result<(), Status> {
+        let Some((primary, began)) = self.attempt.clone() else { return Err(Status::internal("no node was called")) };
+        let responded = Instant::now();
+        let acknowledged = self.calls.acknowledge(&self.call.target, &primary, began, [trailers, headers]).await;
+        self.call.record.added(responded.elapsed());
+        self.is_acknowledged = acknowledged.is_ok();
+        acknowledged
+    }
+
+    /// The status for the client after the node's last frame. `Ok`: the node's own.
+    async fn conclude(&mut self, trailers: &HeaderMap, headers: &HeaderMap) -> Result<(), Status> {
+        let code = response::code(trailers);
+        if code == Code::Ok {
+            return if self.is_acknowledged { Ok(()) } else { self.acknowledge(trailers, headers).await };
+        }
+        let (status, is_delivered) = (response::status(trailers), self.call.body.withdraw());
+        let failure = self.attempt.as_ref().and_then(|(primary, _)| fence_failure(&status, primary));
+        self.was_applied |=
+            failure == Some(Failure::Lost) || (failure.is_none() && is_delivered && UNCONTROLLED.contains(&code));
+        match failure {
+            None => Ok(()),
+            Some(_) if self.was_applied => Err(refusal::outcome_unknown(status)),
+            Some(_) => Err(refusal::no_node(&status)),
+        }
+    }
+}
+
+/// Whether the primary's fence has ended a write: before the service applied it, or afterwards because the epoch was over.
+fn fence_failure(status: &Status, primary: &Primary) -> Option<Failure> {
+    if FenceRefusal::refused_by(status).as_ref() == Some(&primary.storage) {
+        Some(Failure::Refused)
+    } else {
+        refusal::known_epoch(status).map(|_| Failure::Lost)
+    }
+}
+
+/// A write whose response is on its way to the client.
+struct Responding {
+    write: Write,
+    interruption: BoxFuture<'static, Interruption>,
+}
+
+impl Ending for Responding {
+    async fn next(&mut self, response: &mut Response) -> Next {
+        tokio::select! {
+            biased;
+            next = response.next() => next,
+            why = &mut self.interruption => Next::End(Err(self.write.interrupted(why))),
+        }
+    }
+
+    async fn end(self, last: Result<HeaderMap, Status>, response: &mut Response) -> Result<HeaderMap, Status> {
+        let Self { mut write, interruption } = self;
+        let concluded = match last {
+            Ok(trailers) => tokio::select! {
+                biased;
+                concluded = write.conclude(&trailers, &response.head.headers) => concluded.map(|()| trailers),
+                why = interruption => Err(write.interrupted(why)),
+            },
+            Err(_) if write.call.is_expired() => Err(write.interrupted(Interruption::Deadline)),
+            Err(status) => Err(refusal::outcome_unknown(status)),
+        };
+        let trailers = concluded.unwrap_or_else(|status| response::trailers(&status));
+        write.call.record.end(response::code(&trailers));
+        Ok(trailers)
+    }
+}
+
+impl Calls {
+    /// The primary, if the database confirms it. Otherwise a write could not be acknowledged, and the primary might not be fit as a
+    /// source for its replicas.
+    pub(super) async fn confirmed_primary(&self, call: &Call, creates: bool) -> Result<Arc<Primary>, Failed> {
+        let mut found = self.supervisor.lookup(&call.target, Freshness::Cached).await;
+        if creates && matches!(found, Err(Error::RepositoryNotFound)) {
+            self.create(&call.target).await.map_err(|error| Failed::of(&error, &call.path))?;
+            found = self.supervisor.lookup(&call.target, Freshness::Cached).await;
+        }
+        let found = found.map_err(|error| Failed::of(&error, &call.path))?;
+        match found.source {
+            Source::Fresh | Source::Memory => Ok(found.primary),
+            Source::Failsafe | Source::Behind => Err(self.unconfirmed(call)),
+        }
+    }
+
+    /// The failure of a call that needs the database's word, and has only a cached or stale one.
+    pub(super) fn unconfirmed(&self, call: &Call) -> Failed {
+        match self.supervisor.stale_database() {
+            Some(stale) => Failed::of(&Error::DatabaseBehind(stale), &call.path),
+            None => Failed::new(Failure::Refused, Status::unavailable("this router does not reach the database")),
+        }
+    }
+
+    async fn create(&self, target: &Target) -> Result<(), Error> {
+        let Target::Path(virtual_storage, path) = target else { return Err(Error::RepositoryNotFound) };
+        let config = self.supervisor.config();
+        let here = config.virtual_storages.iter().filter(|of| of.name == *virtual_storage);
+        let storages = here.flat_map(|of| of.nodes.iter().map(|node| node.storage.clone())).collect();
+        match self
+            .supervisor
+            .repository_create(&NewRepository::new(virtual_storage.clone(), path.clone(), storages))
+            .await
+        {
+            // Another call was faster.
+            Ok(_) | Err(Error::Refused(Refused::PathTaken)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sends a write to the primary, unless too few nodes could apply it.
+    pub(super) async fn send_write(&self, call: &mut Call, primary: &Primary) -> Result<Response, Failed> {
+        let id = |storage| NodeId::new(primary.virtual_storage.clone(), storage);
+        let refused = |status| Failed::new(Failure::Refused, status);
+        let node = id(primary.storage.clone());
+        let node = self.supervisor.node(&node).ok_or(Error::PrimaryNotConfigured(node));
+        let node = node.map_err(|error| refused(refusal::of(&error)))?;
+        let hosts = self.hosts.of(&call.target).await.map_err(|error| Failed::of(&error, &call.path))?;
+        let others = hosts.iter().filter(|storage| **storage != primary.storage);
+        let others =
+            others.filter_map(|storage| self.supervisor.node(&id(storage.clone())).filter(NodeHandle::is_healthy));
+        let write = ForWrite::new(others, self.options.copies, hosts.len());
+        write.check(self.hosts.up_to_date(&call.target).await).map_err(refused)?;
+        self.send(call, &node, Route { primary, is_source: true, write: Some(&write) }).await
+    }
+
+    /// Has the database acknowledge a write that was sent at `began`. `metadata`: the trailers and headers of its response.
+    pub(super) async fn acknowledge(
+        &self,
+        target: &Target,
+        primary: &Primary,
+        began: Instant,
+        metadata: [&HeaderMap; 2],
+    ) -> Result<(), Status> {
+        let applied = metadata.into_iter().find_map(applied).ok_or_else(|| {
+            let what = format!(
+                "{} did not say in the trailer `{APPLIED_KEY}` which storages applied the write, so it does not count",
+                primary.storage
+            );
+            refusal::status(Code::FailedPrecondition, APPLIED_MISSING, what)
+        })?;
+        let mut write = Written::new(primary.clone(), applied);
+        write.copies = self.options.copies;
+        let acknowledged = self.acknowledger.acknowledge(write, Instant::now() + self.options.hold).await;
+        let has_too_few = acknowledged.as_ref().is_err_and(|error| matches!(**error, Error::TooFewCopies { .. }));
+        self.hosts.doubt(target, has_too_few);
+        acknowledged.map_err(|error| refusal::outcome_unknown(Status::aborted(error.to_string())))?;
+        self.reconciler.settle(target, began);
+        Ok(())
+    }
+}

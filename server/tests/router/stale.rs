@@ -1,0 +1,69 @@
+//! Calls while the database does not confirm the primary.
+
+use super::{
+    LIMIT, World, reason,
+    scripted::{RawClient, ScriptedNode, succeeds},
+    target,
+};
+use quorate::{
+    rules::{cache::Source, ids::NodeId},
+    store::StoreErrorKind,
+    testing::wait,
+};
+use std::time::Duration;
+use tonic::Code;
+
+/// A router that has served a read and a write, and has then lost the database.
+async fn without_database(stale_reads: bool) -> (World<ScriptedNode>, RawClient) {
+    let change = |options: &mut quorate_server::RouterOptions| {
+        (options.hold, options.stale_reads) = (Duration::from_millis(300), stale_reads);
+    };
+    let world = World::scripted(change, async |_| succeeds(b"")).await;
+    let client = RawClient::to(&world).await;
+    let is_cached = async || {
+        let (write, read) = (client.call("Put", &[], b"").await.status, client.call("Get", &[], b"").await.status);
+        let is_confirmed =
+            write.code() == Code::Ok && read.code() == Code::Ok && !read.metadata().contains_key("quorate-stale");
+        is_confirmed && world.supervisor.primary_now(&target("a")).is_some()
+    };
+    wait::until_async("the primary is cached", LIMIT, is_cached).await;
+    world.store.fail(None, StoreErrorKind::Unreachable);
+    let is_down = || world.supervisor.primary_now(&target("a")).is_some_and(|found| found.source == Source::Failsafe);
+    wait::until("the database is known to be down", LIMIT, is_down).await;
+    (world, client)
+}
+
+#[actix::test]
+async fn without_the_database_a_read_says_that_it_may_be_stale_and_other_calls_have_no_effect() {
+    let (world, client) = without_database(true).await;
+    let status = client.call("Find", &[], b"").await.status;
+    assert!(status.code() == Code::Ok && status.metadata().contains_key("quorate-stale"), "{status:?}");
+    assert!(!world.seen("Find")[0].1.contains_key("quorate-primary-address"));
+    for (method, headers) in [("List", &[("quorate-read", "primary")][..]), ("Upload", &[])] {
+        assert_eq!(client.call(method, headers, b"").await.reason(), reason(Code::Unavailable, "NO_NODE"));
+        assert_eq!(world.seen(method), []);
+    }
+    world.store.heal();
+    world.end().await;
+}
+
+#[actix::test]
+async fn a_setting_forbids_stale_reads() {
+    let (world, client) = without_database(false).await;
+    assert_eq!(client.call("Find", &[], b"").await.reason(), reason(Code::Unavailable, "NO_NODE"));
+    world.store.heal();
+    world.end().await;
+}
+
+#[actix::test]
+async fn a_read_names_no_source_that_has_lost_its_data() {
+    let world = World::scripted(|_| {}, async |_| succeeds(b"")).await;
+    world.supervisor.pause_failover(Duration::from_secs(600), "ann", "test").await.unwrap();
+    world.supervisor.storage_lost(&NodeId::new("v".parse().unwrap(), "g1".parse().unwrap())).await.unwrap();
+    let is_known = async || world.supervisor.synced_nodes(&target("a")).await.unwrap().len() == 2;
+    wait::until_async("g1 is outdated", LIMIT, is_known).await;
+    assert_eq!(RawClient::to(&world).await.call("Get", &[], b"").await.status.code(), Code::Ok);
+    let (node, seen) = &world.seen("Get")[0];
+    assert!(*node > 0 && seen["quorate-primary"] == "g1" && !seen.contains_key("quorate-primary-address"), "{seen:?}");
+    world.end().await;
+}
