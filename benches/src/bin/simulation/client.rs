@@ -8,6 +8,7 @@ use crate::{
     },
     records::{Ending, Entry, Records},
     supervisor::{Running, Supervisors},
+    upload::{self, Upload},
 };
 use hyper_util::rt::TokioIo;
 use quorate::{
@@ -27,7 +28,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tonic::{
-    Code, Request, Status,
+    Request, Status,
     transport::{Channel, Endpoint, Uri},
 };
 use tonic_types::StatusExt as _;
@@ -92,13 +93,22 @@ impl Client {
         let number = self.random.usize(..self.repositories.len());
         let (path, repository) = self.repositories[number].clone();
         let entry = self.records.sent(repository.0);
+        let upload = (self.random.u8(..) < 64).then(|| Upload::random(entry, &mut self.random));
         for attempt in 1.. {
             let router = self.random.usize(..self.channels.len());
-            let result = put(self.channels[router].clone(), &path, entry, PATIENCE).await;
+            let (channel, id) = (self.channels[router].clone(), format!("{entry}.{attempt}"));
+            let result = match upload {
+                Some(upload) => self.upload(channel, &path, upload, &id).await,
+                None => put(channel, &path, entry, &id, PATIENCE).await,
+            };
             let ending = ending(&result);
+            if ending == Ending::Refused {
+                self.records.attempt_refused(&id);
+            }
             self.records.say(format_args!(
-                "c{} writes {entry} to {path} by s{}: {}",
+                "c{} writes {entry}{} to {path} by s{}: {}",
                 self.number,
+                upload.map(|upload| format!(" as {upload:?}")).unwrap_or_default(),
                 router + 1,
                 result
                     .err()
@@ -114,6 +124,15 @@ impl Client {
                 return;
             }
         }
+    }
+
+    /// Sends its parts with pauses, and sometimes gives up meanwhile.
+    async fn upload(&mut self, router: Channel, path: &str, upload: Upload, id: &str) -> Result<(), Status> {
+        let pause = Duration::from_millis(if self.random.bool() { 0 } else { self.random.u64(..200) });
+        let mut call = named(request(upload.stream(pause), path, PATIENCE), id);
+        upload.describe(call.metadata_mut());
+        let patience = if self.random.u8(..) < 32 { pause * 2 } else { PATIENCE + Duration::from_secs(1) };
+        timeout(patience, upload::send(router, call)).await.unwrap_or_else(|_| Err(Status::cancelled("it gives up")))
     }
 
     /// Writes as an application with a supervisor of its own: looks up the primary, calls it, and acknowledges the write.
@@ -189,13 +208,13 @@ impl Client {
             self.last.filter(|_| self.random.bool()).map_or(any, |(number, router, _)| (number, router));
         let (path, repository) = self.repositories[number].clone();
         let sent = Instant::now();
-        let Ok(log) = list(self.channels[router].clone(), &path, self.random.bool()).await else { return };
+        let of_primary = self.random.bool();
+        let Ok(log) = list(self.channels[router].clone(), &path, of_primary).await else { return };
         if self.records.allows_old_read(sent) {
             return;
         }
-        if let Some(entry) =
-            sent.checked_sub(READ_AGE_MAX).and_then(|before| self.records.missing(repository.0, &log, before))
-        {
+        let age = if of_primary { Duration::ZERO } else { READ_AGE_MAX };
+        if let Some(entry) = sent.checked_sub(age).and_then(|before| self.records.missing(repository.0, &log, before)) {
             self.records.broken(format_args!("a read by s{} lacks the old write {entry} to {path}", router + 1));
         }
         let own =
@@ -260,8 +279,16 @@ fn request<M>(message: M, path: &str, limit: Duration) -> Request<M> {
     request
 }
 
-pub(crate) async fn put(router: Channel, path: &str, entry: Entry, limit: Duration) -> Result<(), Status> {
-    let call = request(Blob { key: entry.to_string(), data: Vec::new() }, path, limit);
+/// Names an attempt.
+fn named<M>(mut request: Request<M>, id: &str) -> Request<M> {
+    if let Ok(id) = id.parse() {
+        request.metadata_mut().insert("quorate-request-id", id);
+    }
+    request
+}
+
+pub(crate) async fn put(router: Channel, path: &str, entry: Entry, id: &str, limit: Duration) -> Result<(), Status> {
+    let call = named(request(Blob { key: entry.to_string(), data: Vec::new() }, path, limit), id);
     let answer = timeout(limit + Duration::from_secs(1), BlobsClient::new(router).put(call)).await;
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the router does not answer"))).map(drop)
 }
@@ -278,6 +305,9 @@ async fn list(router: Channel, path: &str, of_primary: bool) -> Result<Vec<Entry
 fn ending(result: &Result<(), Status>) -> Ending {
     let Err(status) = result else { return Ending::Acknowledged };
     let reason = status.get_details_error_info().map(|info| info.reason).unwrap_or_default();
-    let is_refused = status.code() == Code::Unavailable && matches!(&*reason, "NO_NODE" | "TOO_MANY_WAIT");
-    if is_refused || never_arrived(status) { Ending::Refused } else { Ending::Unknown }
+    if matches!(&*reason, "NO_NODE" | "TOO_MANY_WAIT") || never_arrived(status) {
+        Ending::Refused
+    } else {
+        Ending::Unknown
+    }
 }

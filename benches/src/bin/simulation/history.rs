@@ -141,7 +141,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
     }
     let router = {
         let mut router = RouterOptions::default();
-        router.repeatable.extend(plan.repeats.then(|| "/quorate.blobs.v1.Blobs/Put".to_owned()));
+        router.repeatable.extend(plan.repeats.then(|| "/*".to_owned()));
         router
     };
     let mut replication = ReplicationOptions::default();
@@ -261,7 +261,7 @@ async fn serve(
         let (router, (path, repository)) = (turn % channels.len(), &repositories[turn % repositories.len()]);
         loop {
             let entry = records.sent(repository.0);
-            let written = put(channels[router].clone(), path, entry, Duration::from_secs(5)).await;
+            let written = put(channels[router].clone(), path, entry, "check", Duration::from_secs(5)).await;
             records.ended(entry, if written.is_ok() { Ending::Acknowledged } else { Ending::Unknown }, 1);
             let Err(status) = written else { break };
             if began.elapsed() > SERVES_WITHIN {

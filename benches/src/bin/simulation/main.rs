@@ -29,6 +29,7 @@ mod records;
 mod search;
 mod seeded;
 mod supervisor;
+mod upload;
 
 use plan::Plan;
 use search::Search;

@@ -3,7 +3,9 @@
 use crate::{
     network::{Machine, Network, Process},
     records::{Entry, Records},
+    upload::{self, Upload},
 };
+use futures_util::{FutureExt as _, future::BoxFuture, stream};
 use quorate::{
     fencing::{EpochGuard, EpochStore as _, MemoryEpochStore},
     node::{ReplicaChannel, ReplicaData, StorageNode, StoredRepository},
@@ -11,19 +13,30 @@ use quorate::{
         epoch::Epoch,
         ids::{NodeId, VirtualStorage},
     },
-    transport::{DialOptions, grpc::GrpcTransport},
+    transport::{
+        DialOptions,
+        grpc::{BytesCodec, GrpcTransport},
+    },
 };
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     error::Error,
     fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
     time::Duration,
 };
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time::sleep};
 use tokio_stream::{Iter, StreamExt as _, wrappers::ReceiverStream};
-use tonic::{Request, Response, Status, Streaming, transport::Server};
+use tonic::{
+    Code, Request, Response, Status, Streaming,
+    body::Body,
+    codegen::Bytes,
+    server::{Grpc, NamedService},
+    transport::Server,
+};
 
 #[allow(clippy::all, clippy::pedantic, reason = "generated")]
 pub(crate) mod proto {
@@ -124,7 +137,8 @@ impl Node {
         self.server = Some(tokio::spawn(async move {
             health.set_service_status("", tonic_health::ServingStatus::Serving).await;
             let server = Server::builder().layer(node.layer()).add_routes(node.services()).add_service(checks);
-            let blobs = blobs_server::BlobsServer::new(Blobs { random, node, service });
+            let blobs = Blobs { random, node, service };
+            let server = server.add_service(blobs_server::BlobsServer::new(blobs.clone()));
             let connections = ReceiverStream::new(accepted).map(Ok::<_, std::io::Error>);
             // Ends when the machine dies.
             _ = server.add_service(blobs).serve_with_incoming(connections).await;
@@ -181,6 +195,45 @@ impl ReplicaData for Service {
     }
 }
 
+impl Service {
+    /// Applies a write.
+    async fn append(
+        self: Arc<Self>,
+        repository: StoredRepository,
+        entry: Entry,
+        guard: EpochGuard,
+        attempt: String,
+    ) -> Result<(), Status> {
+        self.process.work().await;
+        if !self.process.is_alive() {
+            return Err(Status::unavailable("this process is dead"));
+        }
+        if let Some(later) =
+            lock(&self.epochs).insert(repository.id.0, guard.epoch()).filter(|last| *last > guard.epoch())
+        {
+            self.records
+                .broken(format_args!("g{} applies write {entry} after one of the later epoch {later}", self.number));
+        }
+        self.records.attempt_applied(&attempt);
+        self.records.copied(self.number, &[entry]);
+        let mut logs = lock(&self.logs);
+        let log = logs.entry(repository.id.0).or_default();
+        if guard.is_primary() {
+            self.records.applied(entry, self.number, guard.epoch(), log);
+        }
+        // As each service must whose writes can be repeated.
+        if !self.records.repeats() || !log.contains(&entry) {
+            log.push(entry);
+        }
+        Ok(())
+    }
+}
+
+/// The name that a client has given this attempt of its write.
+fn attempt<M>(request: &Request<M>) -> String {
+    request.metadata().get("quorate-request-id").and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned()
+}
+
 /// Reads a log, which is one message.
 pub(crate) async fn read(answer: Response<Streaming<Blob>>) -> Result<Vec<Entry>, Status> {
     let blob = answer.into_inner().message().await?.ok_or_else(|| Status::data_loss("the answer is empty"))?;
@@ -191,6 +244,7 @@ fn entry(blob: &Blob) -> Result<Entry, Status> {
     blob.key.parse().map_err(|_| Status::invalid_argument("the key is no number"))
 }
 
+#[derive(Clone)]
 struct Blobs {
     /// Decides which messages come twice.
     random: Arc<Mutex<fastrand::Rng>>,
@@ -203,30 +257,9 @@ impl blobs_server::Blobs for Blobs {
     async fn put(&self, request: Request<Blob>) -> Result<Response<PutReply>, Status> {
         let (entry, guard) = (entry(request.get_ref())?, EpochGuard::of(&request)?);
         let service = Arc::clone(&self.service);
-        let apply = move |repository: StoredRepository, _| async move {
-            service.process.work().await;
-            if !service.process.is_alive() {
-                return Err(Status::unavailable("this process is dead"));
-            }
-            if let Some(later) =
-                lock(&service.epochs).insert(repository.id.0, guard.epoch()).filter(|last| *last > guard.epoch())
-            {
-                service.records.broken(format_args!(
-                    "g{} applies write {entry} after one of the later epoch {later}",
-                    service.number
-                ));
-            }
-            service.records.copied(service.number, &[entry]);
-            let mut logs = lock(&service.logs);
-            let log = logs.entry(repository.id.0).or_default();
-            if guard.is_primary() {
-                service.records.applied(entry, service.number, guard.epoch(), log);
-            }
-            // As each service must whose writes can be repeated.
-            if !service.records.repeats() || !log.contains(&entry) {
-                log.push(entry);
-            }
-            Ok(PutReply {})
+        let attempt = attempt(&request);
+        let apply = move |repository, _| {
+            service.append(repository, entry, guard, attempt).map(|done| done.map(|()| PutReply {}))
         };
         let random = self.random.clone();
         let forward = move |replica: ReplicaChannel, blob: Blob| {
@@ -254,5 +287,65 @@ impl blobs_server::Blobs for Blobs {
         let log = lock(&self.service.logs).get(&id).cloned().unwrap_or_default();
         let data = log.iter().flat_map(|entry| entry.to_le_bytes()).collect();
         Ok(Response::new(tokio_stream::iter(vec![Ok(Blob { key: String::new(), data })])))
+    }
+}
+
+impl Blobs {
+    async fn upload(self, upload: Upload, request: Request<Streaming<Bytes>>) -> Result<Response<()>, Status> {
+        let (guard, attempt) = (EpochGuard::of(&request)?, attempt(&request));
+        let (metadata, extensions, mut messages) = request.into_parts();
+        let mut parts = Vec::new();
+        self.service.process.work().await;
+        while let Some(part) = messages.message().await? {
+            parts.push(part);
+        }
+        let service = self.service;
+        let apply = move |repository, parts: Vec<Bytes>| async move {
+            if parts != upload.parts() && service.process.is_alive() {
+                let (number, parts) = (service.number, parts.len());
+                service
+                    .records
+                    .broken(format_args!("g{number} applies {parts} parts that are not those of {upload:?}"));
+            }
+            sleep(upload.takes()).await;
+            service.append(repository, upload.entry, guard, attempt).await
+        };
+        // The library adds the description, which is metadata of the client.
+        let forward = |replica, parts| upload::send(replica, Request::new(stream::iter(parts)));
+        self.node.write(Request::from_parts(metadata, extensions, parts), apply, forward).await
+    }
+}
+
+impl NamedService for Blobs {
+    const NAME: &'static str = upload::SERVICE;
+}
+
+impl tower::Service<http::Request<Body>> for Blobs {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let blobs = self.clone();
+        let method = tower::service_fn(move |request: Request<Streaming<Bytes>>| {
+            let blobs = blobs.clone();
+            async move {
+                let upload =
+                    Upload::of(request.metadata()).ok_or_else(|| Status::invalid_argument("no description"))?;
+                // The status is the last item of a stream, with `quorate-applied` as its metadata.
+                let ended = blobs.upload(upload, request).map(|written| {
+                    Err(written
+                        .map_or_else(|status| status, |done| Status::with_metadata(Code::Ok, "", done.into_parts().0)))
+                });
+                let ended = if upload.responds_early { ended.boxed() } else { std::future::ready(ended.await).boxed() };
+                let early = stream::iter(upload.responds_early.then(|| Ok(Bytes::new())));
+                Ok::<_, Status>(Response::new(early.chain(ended.into_stream())))
+            }
+        });
+        Box::pin(async move { Ok(Grpc::new(BytesCodec).streaming(method, request).await) })
     }
 }

@@ -3,7 +3,7 @@
 use crate::{node::lock, seeded};
 use quorate::rules::epoch::Epoch;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     hash::{Hash as _, Hasher as _},
     sync::{Arc, Mutex, MutexGuard},
@@ -73,6 +73,9 @@ struct State {
     epochs: BTreeMap<i64, Vec<(Epoch, Instant, Entry)>>,
     /// The primary of each epoch of each repository, and whether a node has heard of it.
     primaries: BTreeMap<(i64, Epoch), (String, bool)>,
+    /// The attempts of clients that a node has applied, and those that were said to have no effect.
+    applied_attempts: BTreeSet<String>,
+    refused_attempts: BTreeSet<String>,
     digest: std::hash::DefaultHasher,
     single_copies: bool,
     old_reads_until: Option<Instant>,
@@ -145,6 +148,27 @@ impl Records {
             removed_from: None,
         });
         Entry::try_from(state.writes.len() - 1).unwrap_or(Entry::MAX)
+    }
+
+    /// A node applies an attempt of a client, which the router may have sent several times.
+    pub(crate) fn attempt_applied(&self, attempt: &str) {
+        self.state().applied_attempts.insert(attempt.to_owned());
+        self.check_attempt(attempt);
+    }
+
+    /// A client was told that an attempt has had no effect.
+    pub(crate) fn attempt_refused(&self, attempt: &str) {
+        self.state().refused_attempts.insert(attempt.to_owned());
+        self.check_attempt(attempt);
+    }
+
+    fn check_attempt(&self, attempt: &str) {
+        let state = self.state();
+        let is_both = state.refused_attempts.contains(attempt) && state.applied_attempts.contains(attempt);
+        drop(state);
+        if is_both {
+            self.broken(format_args!("attempt {attempt} was applied, and its client was told that it had no effect"));
+        }
     }
 
     /// A node has these writes.
