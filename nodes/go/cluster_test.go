@@ -167,14 +167,31 @@ func (s *blobServer) under(epoch string, pairs ...string) context.Context {
 
 // put writes a blob at a primary. Returns the storages that applied it.
 func (s *blobServer) put(epoch, key, data, copies string, replicas ...*blobServer) (string, error) {
+	var trailer metadata.MD
+	ctx := s.under(epoch, copiesKey, copies, replicasKey, replicaList(replicas...))
+	_, err := pb.NewBlobsClient(s.conn).Put(ctx, &pb.Blob{Key: key, Data: []byte(data)}, grpc.Trailer(&trailer))
+	return strings.Join(trailer[appliedKey], ""), err
+}
+
+// mustPut writes a blob under the first epoch. It retries while replicas catch up, as the router does.
+func (s *blobServer) mustPut(t *testing.T, key, copies string, replicas ...*blobServer) (applied string) {
+	t.Helper()
+	var err error
+	eventually(t, "enough replicas catch up", func() bool {
+		applied, err = s.put("1.1", key, "1", copies, replicas...)
+		reason, _ := reasonOf(err)
+		return reason != tooFewReplicas
+	})
+	ok(t, err)
+	return applied
+}
+
+func replicaList(replicas ...*blobServer) string {
 	var list []string
 	for _, replica := range replicas {
 		list = append(list, replica.node.name+"="+replica.address)
 	}
-	var trailer metadata.MD
-	ctx := s.under(epoch, copiesKey, copies, replicasKey, strings.Join(list, ","))
-	_, err := pb.NewBlobsClient(s.conn).Put(ctx, &pb.Blob{Key: key, Data: []byte(data)}, grpc.Trailer(&trailer))
-	return strings.Join(trailer[appliedKey], ""), err
+	return strings.Join(list, ",")
 }
 
 // copyFrom asks a node to catch up with the primary of an epoch, or another source.

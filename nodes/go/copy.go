@@ -39,7 +39,7 @@ func (s *nodeService) CatchUp(ctx context.Context, request *nodepb.CatchUpReques
 		return nil, status.Errorf(codes.FailedPrecondition, "%s is the primary or the source, and cannot catch up with itself", n.name)
 	}
 	c.path = cmp.Or(request.GetRepository().GetPath(), c.path)
-	if err := n.lock(ctx, c.state.copyLock, c); err != nil {
+	if err := n.awaitLock(ctx, c.state.copyLock, c); err != nil {
 		return nil, err
 	}
 	select {
@@ -56,7 +56,10 @@ func (s *nodeService) Remove(ctx context.Context, request *nodepb.RemoveRequest)
 		return nil, err
 	}
 	n, r := s.node, c.state
-	if err := n.lock(ctx, r.copyLock, c); err != nil {
+	if c.primary == n.name {
+		return nil, status.Errorf(codes.FailedPrecondition, "%s is the primary of epoch %s, and does not remove its data", n.name, c.epoch)
+	}
+	if err := n.awaitLock(ctx, r.copyLock, c); err != nil {
 		return nil, err
 	}
 	defer r.copyLock.unlock()
@@ -112,7 +115,7 @@ func (n *Node) startCopy(c *call, source *nodepb.Source) <-chan error {
 	n.copies.Go(func() {
 		defer r.copyLock.unlock()
 		defer cancel()
-		err := n.catchUp(c.outgoing(ctx), c, source)
+		err := n.catchUp(c.outgoing(ctx, kindKey, kindRead), c, source)
 		if err != nil {
 			r.copyFailed = time.Now()
 			err = status.Errorf(status.Code(err), "%s cannot catch up with %s: %s", n.name, source.Storage, status.Convert(err).Message())

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"quorate.test/node/fencepb"
+	"quorate.test/node/nodepb"
 )
 
 const (
@@ -22,8 +23,19 @@ const (
 	nodePrefix  = "/quorate.node.v1.Node/"
 )
 
-// exempt has the prefixes of methods that are called before their caller knows an epoch.
-var exempt = []string{"/grpc.health.v1.Health/", "/grpc.reflection", fencePrefix + "Report"}
+// standardServices are the prefixes of health checks and reflection.
+var standardServices = []string{
+	"/grpc.health.v1.Health/", "/grpc.reflection.v1.ServerReflection/", "/grpc.reflection.v1alpha.ServerReflection/",
+}
+
+func isStandard(method string) bool {
+	return slices.ContainsFunc(standardServices, func(prefix string) bool { return strings.HasPrefix(method, prefix) })
+}
+
+// isExempt tells whether a method passes without a claim, because its caller knows no epoch yet.
+func isExempt(method string) bool {
+	return isStandard(method) || method == fencepb.Fence_Report_FullMethodName || method == fencepb.Fence_ReportLatest_FullMethodName
+}
 
 // reads matches methods that read, by the first word of their name. The word must be complete: Getaway does not begin with Get.
 var reads = regexp.MustCompile(
@@ -65,7 +77,7 @@ func (s *streamWithContext) Context() context.Context { return s.ctx }
 
 // admit checks a call before its service sees it, and waits while calls are held back. The caller calls end after the call.
 func (n *Node) admit(ctx context.Context, method string) (_ context.Context, end func(), err error) {
-	if slices.ContainsFunc(exempt, func(prefix string) bool { return strings.HasPrefix(method, prefix) }) {
+	if isExempt(method) {
 		ctx, cancel := context.WithCancel(ctx)
 		release := context.AfterFunc(n.stopping, cancel)
 		return ctx, func() { release(); cancel() }, nil
@@ -84,13 +96,17 @@ func (n *Node) admit(ctx context.Context, method string) (_ context.Context, end
 	if strings.HasPrefix(method, fencePrefix) {
 		return ctx, func() {}, nil
 	}
-	isRead := reads.MatchString(method)
+	if strings.HasPrefix(method, nodePrefix) {
+		end, err = n.begin(ctx, c, method == nodepb.Node_Reconcile_FullMethodName)
+		return ctx, end, err
+	}
+	isRead := c.kind == kindRead || c.kind == "" && reads.MatchString(method)
 	if isRead && n.adoptionDue(c) {
 		n.catchUpForReads(c)
 		return nil, nil, n.refuse(notCaughtUp, fmt.Sprintf(
 			"%s has yet to catch up with %s, the primary of epoch %s", n.name, c.primary, c.epoch))
 	}
-	end, err = n.begin(ctx, c, !isRead && !strings.HasPrefix(method, nodePrefix))
+	end, err = n.begin(ctx, c, !isRead)
 	return ctx, end, err
 }
 

@@ -20,6 +20,7 @@ const (
 	epochKey          = "quorate-epoch"
 	primaryKey        = "quorate-primary"
 	pathKey           = "quorate-path"
+	kindKey           = "quorate-call"
 	primaryAddressKey = "quorate-primary-address"
 	primaryLogKey     = "quorate-primary-log"
 	replicasKey       = "quorate-replicas"
@@ -29,6 +30,9 @@ const (
 	appliedKey        = "quorate-applied"
 	requestIDKey      = "quorate-request-id"
 )
+
+// Values of kindKey.
+const kindRead, kindWrite = "read", "write"
 
 // An epoch has its era in the upper 26 bits and its number in the lower 37, so later epochs are greater. 0 is none.
 type epoch int64
@@ -70,6 +74,7 @@ type call struct {
 	claim
 	state          *repository
 	path           string
+	kind           string // kindRead, kindWrite, or empty if the caller does not say
 	primaryAddress string
 	replicas       []replica // to which a write is forwarded
 	copies         int       // how many nodes must apply a write, this one included
@@ -88,9 +93,10 @@ func (n *Node) parseCall(ctx context.Context) (*call, error) {
 	d := decoder{sent: sent}
 	c := &call{
 		claim: claim{cluster: d.name(clusterKey), primary: d.name(primaryKey)},
-		path:  d.text(pathKey), primaryAddress: d.text(primaryAddressKey),
+		path:  d.text(pathKey), kind: d.text(kindKey), primaryAddress: d.text(primaryAddressKey),
 		after: d.text(afterKey), version: d.text(versionKey), sent: sent,
 	}
+	d.demand(c.kind == "" || c.kind == kindRead || c.kind == kindWrite, kindKey, "`read` or `write`")
 	var err error
 	c.repository, err = strconv.ParseInt(d.text(repositoryKey), 10, 64)
 	d.demand(err == nil, repositoryKey, "the number of a repository")

@@ -12,8 +12,9 @@
 //			})
 //	}
 //
-// Its reads get their repository from [RepositoryOf]. A method is a read if the first word of its name is Check, Count, Describe, Diff,
-// Download, Exists, Fetch, Find, Get, Has, Is, List, Lookup, Query, Raw, Read, Search, Stat or Watch. All others are writes.
+// Its reads get their repository from [RepositoryOf]. The router says whether a call reads or writes. Unless its configuration lists the
+// method, that is a read if the first word of its name is Check, Count, Describe, Diff, Download, Exists, Fetch, Find, Get, Has, Is, List,
+// Lookup, Query, Raw, Read, Search, Stat or Watch. All others are writes.
 //
 // The server runs behind the node's fence:
 //
@@ -59,7 +60,7 @@ type Repository struct {
 // Options has the functions with which a service's data is copied and removed.
 type Options struct {
 	// CatchUp makes the data of a repository equal to that of the source, and returns when it is on disk. It must replace the old data
-	// at once, and return soon after ctx has ended: a new primary waits for that. The methods that it calls at the source must be reads.
+	// at once, and return soon after ctx has ended: a new primary waits for that. The methods that it calls at the source must only read.
 	// ctx has the metadata that they need.
 	CatchUp func(ctx context.Context, repository Repository, source *grpc.ClientConn) error
 	// Remove deletes the data of a repository. It succeeds if there is none.

@@ -9,8 +9,10 @@ import (
 	"time"
 )
 
-// idleBeforeStored is the time without writes after which a repository's version is stored.
-const idleBeforeStored = time.Second
+const (
+	idleBeforeStored = time.Second      // without writes, after which a repository's version is stored
+	lockWithin       = 10 * time.Second // for each lock
+)
 
 // A repository is the state of one repository on this node.
 type repository struct {
@@ -27,11 +29,11 @@ type repository struct {
 	copyLock   lock
 	copyFailed time.Time
 
-	// writeLock is held by a primary during a whole write. It guards inStep, which has the replicas that applied the last write under an
+	// writeLock is held by a primary during a whole write. It guards inSync, which has the replicas that applied the last write under an
 	// epoch, or have caught up since.
 	writeLock   lock
-	inStepUnder epoch
-	inStep      []string
+	inSyncUnder epoch
+	inSync      []string
 	// silent has the replicas that let a write time out and have not answered since. The value tells whether a write is on its way.
 	silent sync.Map
 
@@ -57,8 +59,15 @@ func (l lock) tryLock() bool {
 
 func (l lock) unlock() { <-l }
 
-// lock takes a lock of a repository, and checks the epoch again because the call may have waited.
+// lock takes a lock of a repository within lockWithin, and checks the epoch again because the call may have waited.
 func (n *Node) lock(ctx context.Context, l lock, c *call) error {
+	ctx, cancel := context.WithTimeout(ctx, lockWithin)
+	defer cancel()
+	return n.awaitLock(ctx, l, c)
+}
+
+// awaitLock is lock without a timeout of its own, for callers that wait for a whole copy.
+func (n *Node) awaitLock(ctx context.Context, l lock, c *call) error {
 	select {
 	case l <- struct{}{}:
 	case <-ctx.Done():

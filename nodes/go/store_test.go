@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	pb "quorate.test/node/blobs"
 )
 
 func TestKnownEpochNeedsNoDisk(t *testing.T) {
@@ -138,4 +140,26 @@ func TestMethodsAreClassifiedByTheFirstWord(t *testing.T) {
 	} {
 		expect(t, method, reads.MatchString(method), expected)
 	}
+}
+
+func TestVersionWhoseStoreFailedIsForgottenBeforeTheNextChange(t *testing.T) {
+	g1 := start(t, "g1")
+	g1.mustPut(t, "a", "1")
+	n, r := g1.node, g1.node.repositories[7]
+	r.idle.Stop()
+	// The store reports a failure, but the version has reached the disk.
+	ok(t, n.store.setVersion(7, r.version))
+	ok(t, n.store.db.Close())
+	n.storeVersion(r)
+	_, err := g1.put("1.1", "a", "2", "1")
+	expectReason(t, err, held, "g1")
+	expect(t, "the blob while the version cannot be forgotten", g1.contents()["a"], "1")
+
+	reopened, err := openStore(g1.folder)
+	ok(t, err)
+	n.store.db = reopened.db
+	onDisk := "not read"
+	g1.beforePut = func(*pb.Blob) error { return n.store.load(func(_ claim, version string) { onDisk = version }) }
+	g1.mustPut(t, "b", "1")
+	expect(t, "the version on disk during the write", onDisk, "")
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"net/url"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -15,16 +14,9 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-
-	"quorate.test/node/nodepb"
 )
 
-const (
-	lockWithin    = 10 * time.Second       // for earlier writes
-	catchUpWithin = time.Second            // for replicas before a write
-	othersWithin  = 50 * time.Millisecond  // for the other replicas after enough have caught up
-	forwardWithin = 500 * time.Millisecond // for a forwarded write
-)
+const forwardWithin = 500 * time.Millisecond
 
 // Write applies a write on this node and, if it is the primary, on the replicas. Call it once in the handler of each method that writes:
 // the same handler serves the call on the primary and on the replicas.
@@ -49,7 +41,7 @@ func Write[Reply any](
 		reply, err = apply(RepositoryOf(ctx))
 		return err
 	}
-	if c.version != "" {
+	if c.version != "" && c.kind != kindRead {
 		err = node.writeAsReplica(ctx, c, run)
 	} else {
 		err = node.writeAsPrimary(ctx, c, run, forward)
@@ -82,37 +74,19 @@ func (n *Node) writeAsReplica(ctx context.Context, c *call, apply func() error) 
 
 // writeAsPrimary applies a write here and on the replicas. The trailer names those that have it.
 func (n *Node) writeAsPrimary(ctx context.Context, c *call, apply func() error, forward func(context.Context, *grpc.ClientConn) error) error {
-	if c.primary != n.name {
-		return n.refuse(notPrimary, fmt.Sprintf("%s is not the primary of epoch %s, but %s is", n.name, c.epoch, c.primary))
-	}
-	if len(c.sent[copiesKey]) == 0 && c.primaryAddress != "" {
-		// The router would not have the database acknowledge it, so it could be lost.
-		return status.Error(codes.FailedPrecondition, "the router takes this method for a read because of its name: add it to `writes` in the table `router`")
-	}
 	// The client may give up from here on.
 	ctx = context.WithoutCancel(ctx)
-	waiting, cancel := context.WithTimeout(ctx, lockWithin)
-	defer cancel()
-	r := c.state
-	if err := n.lock(waiting, r.writeLock, c); err != nil {
+	if err := n.lockAsPrimary(ctx, c); err != nil {
 		return err
 	}
+	r := c.state
 	defer r.writeLock.unlock()
-	if r.isHeld(true) {
-		return n.refuse(held, "writes to this repository are held back for a moment")
-	}
-	if r.inStepUnder != c.epoch {
-		// A copy under an earlier epoch, which ends now, must not replace the data afterwards.
-		if err := n.lock(waiting, r.copyLock, c); err != nil {
+	if c.readyNodes() < c.copies {
+		if err := n.catchUpReplicas(ctx, c); err != nil {
 			return err
 		}
-		r.copyLock.unlock()
-		r.inStep, r.inStepUnder = nil, c.epoch
 	}
-	if err := n.awaitReplicas(ctx, c); err != nil {
-		return err
-	}
-	after, version, err := n.applyAsPrimary(waiting, c, apply)
+	after, version, err := n.applyAsPrimary(ctx, c, apply)
 	if err != nil {
 		return err
 	}
@@ -120,60 +94,65 @@ func (n *Node) writeAsPrimary(ctx context.Context, c *call, apply func() error, 
 	if err := n.accept(c.claim); err != nil {
 		return afterEffect(err)
 	}
-	r.inStep = n.forward(c.outgoing(ctx, afterKey, after, versionKey, version), c, forward)
-	applied := url.PathEscape(n.name)
-	for _, name := range r.inStep {
-		applied += "," + url.PathEscape(name)
+	r.inSync = n.forward(c.outgoing(ctx, kindKey, kindWrite, afterKey, after, versionKey, version), c, forward)
+	return n.reportApplied(ctx, r.inSync)
+}
+
+// lockAsPrimary takes the write lock, unless this node must refuse the write.
+func (n *Node) lockAsPrimary(ctx context.Context, c *call) (err error) {
+	if c.primary != n.name {
+		return n.refuse(notPrimary, fmt.Sprintf("%s is not the primary of epoch %s, but %s is", n.name, c.epoch, c.primary))
 	}
-	return grpc.SetTrailer(ctx, metadata.Pairs(appliedKey, applied))
+	if c.kind == kindRead || len(c.sent[copiesKey]) == 0 && c.primaryAddress != "" {
+		// The router would not have the database acknowledge it, so it could be lost.
+		return status.Error(codes.FailedPrecondition, "the router takes this method for a read: add it to `writes` in the table `router`")
+	}
+	r := c.state
+	if err := n.lock(ctx, r.writeLock, c); err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			r.writeLock.unlock()
+		}
+	}()
+	if r.isHeld(true) {
+		return n.refuse(held, "writes to this repository are held back for a moment")
+	}
+	if r.inSyncUnder != c.epoch {
+		// A copy under an earlier epoch, which ends now, must not replace the data afterwards.
+		if err := n.lock(ctx, r.copyLock, c); err != nil {
+			return err
+		}
+		r.copyLock.unlock()
+		r.inSync, r.inSyncUnder = nil, c.epoch
+	}
+	return nil
 }
 
 // applyAsPrimary changes the data, and returns the versions before and after.
 func (n *Node) applyAsPrimary(ctx context.Context, c *call, apply func() error) (after, version string, err error) {
-	if err := n.lock(ctx, c.state.dataLock, c); err != nil {
+	r := c.state
+	if err := n.lock(ctx, r.dataLock, c); err != nil {
 		return "", "", err
 	}
-	defer c.state.dataLock.unlock()
-	after, version = c.state.ensureVersion(), rand.Text()
-	return after, version, n.change(c.state, version, apply)
+	defer r.dataLock.unlock()
+	defer func() {
+		if r.version == "" {
+			r.inSync = nil // The data may have changed in part.
+		}
+	}()
+	after, version = r.ensureVersion(), rand.Text()
+	return after, version, n.change(r, version, apply)
 }
 
-// awaitReplicas lets replicas catch up until enough can apply the next write. The caller holds the write lock, so the data stays as it is.
-func (n *Node) awaitReplicas(ctx context.Context, c *call) error {
-	r := c.state
-	others := slices.DeleteFunc(slices.Clone(c.replicas), func(to replica) bool { return slices.Contains(r.inStep, to.name) })
-	ready := 1 + len(c.replicas) - len(others)
-	if ready >= c.copies {
-		return nil
+// reportApplied names this node and the given replicas in the trailer.
+func (n *Node) reportApplied(ctx context.Context, replicas []string) error {
+	applied := url.PathEscape(n.name)
+	for _, name := range replicas {
+		applied += "," + url.PathEscape(name)
 	}
-	request := &nodepb.CatchUpRequest{
-		Repository: &nodepb.Repository{Path: c.path},
-		Source:     &nodepb.Source{Storage: n.name, Target: c.primaryAddress, Tls: n.usesTLS()},
-	}
-	ctx, cancel := context.WithTimeout(c.outgoing(ctx), catchUpWithin)
-	defer cancel()
-	answers := n.callAll(others, func(conn *grpc.ClientConn) error {
-		_, err := nodepb.NewNodeClient(conn).CatchUp(ctx, request)
-		return err
-	})
-	why := "no other node is healthy"
-	for range others {
-		answer := <-answers
-		if answer.err != nil {
-			why = answer.from + ": " + status.Convert(answer.err).Message()
-			continue
-		}
-		r.inStep = append(r.inStep, answer.from)
-		r.silent.Delete(answer.from)
-		if ready++; ready == c.copies {
-			// Else a replica that is only a little slower would miss the write, and be copied.
-			time.AfterFunc(othersWithin, cancel)
-		}
-	}
-	if ready < c.copies {
-		return n.refuse(tooFewReplicas, fmt.Sprintf("%d nodes must apply the write, but only %d can: %s", c.copies, ready, why))
-	}
-	return nil
+	return grpc.SetTrailer(ctx, metadata.Pairs(appliedKey, applied))
 }
 
 // forward sends a write to all replicas at once, and returns the names of those that applied it.

@@ -67,16 +67,17 @@ func TestWriteThatIsOutdatedAfterItWasAppliedIsNotRepeated(t *testing.T) {
 	expectReason(t, err, staleEpoch, "g1")
 }
 
+var recoverPanics = grpc.ChainUnaryInterceptor(func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (_ any, err error) {
+	defer func() {
+		if recover() != nil {
+			err = status.Error(codes.Internal, "panic")
+		}
+	}()
+	return handler(ctx, request)
+})
+
 func TestPanicLeavesNoLockAndNoVersion(t *testing.T) {
-	recovers := func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (_ any, err error) {
-		defer func() {
-			if recover() != nil {
-				err = status.Error(codes.Internal, "panic")
-			}
-		}()
-		return handler(ctx, request)
-	}
-	g1, g2 := start(t, "g1", grpc.ChainUnaryInterceptor(recovers)), start(t, "g2")
+	g1, g2 := start(t, "g1", recoverPanics), start(t, "g2")
 	_, err := g1.put("1.1", "a", "1", "2", g2)
 	ok(t, err)
 	g1.beforePut = func(*pb.Blob) error {
@@ -142,4 +143,28 @@ func TestSlowReplicaMissesNoWritesToOtherRepositories(t *testing.T) {
 	expect(t, "applied in the first repository", putInto("7", "2"), "g1,g2")
 	expect(t, "applied in the slow one", putInto("8", "2"), "g1")
 	expect(t, "applied in the first one after that", putInto("7", "1"), "g1,g2")
+}
+
+func TestWriteAfterAPanicComparesTheReplicasFirst(t *testing.T) {
+	g1, g2 := start(t, "g1", recoverPanics), start(t, "g2")
+	g1.mustPut(t, "a", "2", g2)
+	g1.beforePut = func(*pb.Blob) error { panic("half of it is written") }
+	_, err := g1.put("1.1", "b", "2", "2", g2)
+	expect(t, "code", status.Code(err), codes.Internal)
+	g1.beforePut = nil
+	expect(t, "applied", g1.mustPut(t, "c", "2", g2), "g1,g2")
+}
+
+func TestWaitForTheDataLockEndsWithoutADeadline(t *testing.T) {
+	t.Parallel()
+	g1, g2 := start(t, "g1"), start(t, "g2")
+	g1.mustPut(t, "a", "2", g2)
+	r := g2.node.repositories[7]
+	r.dataLock <- struct{}{}
+	defer r.dataLock.unlock()
+	sent, _ := metadata.FromOutgoingContext(g1.under("1.1", afterKey, "a", versionKey, "b"))
+	ctx, cancel := context.WithTimeout(metadata.NewOutgoingContext(t.Context(), sent), lockWithin+within)
+	defer cancel()
+	_, err := pb.NewBlobsClient(g2.conn).Put(ctx, &pb.Blob{Key: "b"})
+	expectReason(t, err, held, "g2")
 }

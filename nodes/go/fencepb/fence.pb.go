@@ -119,7 +119,10 @@ type HoldRequest struct {
 	ForMs uint32 `protobuf:"varint,1,opt,name=for_ms,json=forMs,proto3" json:"for_ms,omitempty"`
 	// Instead of `for_ms`, which is 0 then: for how long only writes wait, at most 2000 milliseconds; 0 ends it now. It neither
 	// replaces nor ends a hold by `for_ms`.
-	WritesForMs   *uint32 `protobuf:"varint,2,opt,name=writes_for_ms,json=writesForMs,proto3,oneof" json:"writes_for_ms,omitempty"`
+	WritesForMs *uint32 `protobuf:"varint,2,opt,name=writes_for_ms,json=writesForMs,proto3,oneof" json:"writes_for_ms,omitempty"`
+	// With `writes_for_ms`: the primary is about to be moved. Writes that have passed the fence run to their end, and the response has
+	// `writes_idle_ms`. The supervisor renews the hold until they have ended.
+	Drain         bool `protobuf:"varint,3,opt,name=drain,proto3" json:"drain,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -168,10 +171,19 @@ func (x *HoldRequest) GetWritesForMs() uint32 {
 	return 0
 }
 
+func (x *HoldRequest) GetDrain() bool {
+	if x != nil {
+		return x.Drain
+	}
+	return false
+}
+
 type HoldReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether only writes are held, as `writes_for_ms` asks. A node that does not know that field holds nothing.
-	WritesHeld    bool `protobuf:"varint,1,opt,name=writes_held,json=writesHeld,proto3" json:"writes_held,omitempty"`
+	WritesHeld bool `protobuf:"varint,1,opt,name=writes_held,json=writesHeld,proto3" json:"writes_held,omitempty"`
+	// Only with `drain`: the time since the last write of the repository ended, at most 1000 milliseconds. 0 while one runs.
+	WritesIdleMs  *uint32 `protobuf:"varint,2,opt,name=writes_idle_ms,json=writesIdleMs,proto3,oneof" json:"writes_idle_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -211,6 +223,13 @@ func (x *HoldReply) GetWritesHeld() bool {
 		return x.WritesHeld
 	}
 	return false
+}
+
+func (x *HoldReply) GetWritesIdleMs() uint32 {
+	if x != nil && x.WritesIdleMs != nil {
+		return *x.WritesIdleMs
+	}
+	return 0
 }
 
 type ReportRequest struct {
@@ -261,8 +280,10 @@ type ReportReply struct {
 	// Only in the first five seconds after the start of the node: the highest epoch in its log at the start. An older copy of a disk is
 	// noticed by it, although the node may have accepted the latest epoch since.
 	HighestEpochAtStart *string `protobuf:"bytes,4,opt,name=highest_epoch_at_start,json=highestEpochAtStart,proto3,oneof" json:"highest_epoch_at_start,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// Whether the node checks its token in `quorate-token`. Routers then leave the `authorization` of their clients as it is.
+	ChecksToken   bool `protobuf:"varint,5,opt,name=checks_token,json=checksToken,proto3" json:"checks_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReportReply) Reset() {
@@ -321,6 +342,13 @@ func (x *ReportReply) GetHighestEpochAtStart() string {
 		return *x.HighestEpochAtStart
 	}
 	return ""
+}
+
+func (x *ReportReply) GetChecksToken() bool {
+	if x != nil {
+		return x.ChecksToken
+	}
+	return false
 }
 
 type RecordWriteRequest struct {
@@ -661,20 +689,24 @@ const file_quorate_fence_v1_fence_proto_rawDesc = "" +
 	"\x0fAnnounceRequest\"H\n" +
 	"\rAnnounceReply\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\tR\x05epoch\x12!\n" +
-	"\fadoption_due\x18\x02 \x01(\bR\vadoptionDue\"_\n" +
+	"\fadoption_due\x18\x02 \x01(\bR\vadoptionDue\"u\n" +
 	"\vHoldRequest\x12\x15\n" +
 	"\x06for_ms\x18\x01 \x01(\rR\x05forMs\x12'\n" +
-	"\rwrites_for_ms\x18\x02 \x01(\rH\x00R\vwritesForMs\x88\x01\x01B\x10\n" +
-	"\x0e_writes_for_ms\",\n" +
+	"\rwrites_for_ms\x18\x02 \x01(\rH\x00R\vwritesForMs\x88\x01\x01\x12\x14\n" +
+	"\x05drain\x18\x03 \x01(\bR\x05drainB\x10\n" +
+	"\x0e_writes_for_ms\"j\n" +
 	"\tHoldReply\x12\x1f\n" +
 	"\vwrites_held\x18\x01 \x01(\bR\n" +
-	"writesHeld\"\x0f\n" +
-	"\rReportRequest\"\xb3\x01\n" +
+	"writesHeld\x12)\n" +
+	"\x0ewrites_idle_ms\x18\x02 \x01(\rH\x00R\fwritesIdleMs\x88\x01\x01B\x11\n" +
+	"\x0f_writes_idle_ms\"\x0f\n" +
+	"\rReportRequest\"\xd6\x01\n" +
 	"\vReportReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12#\n" +
 	"\rhighest_epoch\x18\x02 \x01(\tR\fhighestEpoch\x12\x10\n" +
 	"\x03log\x18\x03 \x01(\tR\x03log\x128\n" +
-	"\x16highest_epoch_at_start\x18\x04 \x01(\tH\x00R\x13highestEpochAtStart\x88\x01\x01B\x19\n" +
+	"\x16highest_epoch_at_start\x18\x04 \x01(\tH\x00R\x13highestEpochAtStart\x88\x01\x01\x12!\n" +
+	"\fchecks_token\x18\x05 \x01(\bR\vchecksTokenB\x19\n" +
 	"\x17_highest_epoch_at_start\"4\n" +
 	"\x12RecordWriteRequest\x12\x1e\n" +
 	"\n" +
@@ -763,6 +795,7 @@ func file_quorate_fence_v1_fence_proto_init() {
 		return
 	}
 	file_quorate_fence_v1_fence_proto_msgTypes[2].OneofWrappers = []any{}
+	file_quorate_fence_v1_fence_proto_msgTypes[3].OneofWrappers = []any{}
 	file_quorate_fence_v1_fence_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

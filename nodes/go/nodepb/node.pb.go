@@ -409,6 +409,78 @@ func (x *VersionReply) GetVersion() string {
 	return ""
 }
 
+type ReconcileRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReconcileRequest) Reset() {
+	*x = ReconcileRequest{}
+	mi := &file_quorate_node_v1_node_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReconcileRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReconcileRequest) ProtoMessage() {}
+
+func (x *ReconcileRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_node_v1_node_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReconcileRequest.ProtoReflect.Descriptor instead.
+func (*ReconcileRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_node_v1_node_proto_rawDescGZIP(), []int{8}
+}
+
+type ReconcileReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReconcileReply) Reset() {
+	*x = ReconcileReply{}
+	mi := &file_quorate_node_v1_node_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReconcileReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReconcileReply) ProtoMessage() {}
+
+func (x *ReconcileReply) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_node_v1_node_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReconcileReply.ProtoReflect.Descriptor instead.
+func (*ReconcileReply) Descriptor() ([]byte, []int) {
+	return file_quorate_node_v1_node_proto_rawDescGZIP(), []int{9}
+}
+
 var File_quorate_node_v1_node_proto protoreflect.FileDescriptor
 
 const file_quorate_node_v1_node_proto_rawDesc = "" +
@@ -439,11 +511,14 @@ const file_quorate_node_v1_node_proto_rawDesc = "" +
 	"\vRemoveReply\"\x10\n" +
 	"\x0eVersionRequest\"(\n" +
 	"\fVersionReply\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\tR\aversion2\xe4\x01\n" +
+	"\aversion\x18\x01 \x01(\tR\aversion\"\x12\n" +
+	"\x10ReconcileRequest\"\x10\n" +
+	"\x0eReconcileReply2\xb5\x02\n" +
 	"\x04Node\x12I\n" +
 	"\aCatchUp\x12\x1f.quorate.node.v1.CatchUpRequest\x1a\x1d.quorate.node.v1.CatchUpReply\x12F\n" +
 	"\x06Remove\x12\x1e.quorate.node.v1.RemoveRequest\x1a\x1c.quorate.node.v1.RemoveReply\x12I\n" +
-	"\aVersion\x12\x1f.quorate.node.v1.VersionRequest\x1a\x1d.quorate.node.v1.VersionReplyb\x06proto3"
+	"\aVersion\x12\x1f.quorate.node.v1.VersionRequest\x1a\x1d.quorate.node.v1.VersionReply\x12O\n" +
+	"\tReconcile\x12!.quorate.node.v1.ReconcileRequest\x1a\x1f.quorate.node.v1.ReconcileReplyb\x06proto3"
 
 var (
 	file_quorate_node_v1_node_proto_rawDescOnce sync.Once
@@ -457,16 +532,18 @@ func file_quorate_node_v1_node_proto_rawDescGZIP() []byte {
 	return file_quorate_node_v1_node_proto_rawDescData
 }
 
-var file_quorate_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_quorate_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_quorate_node_v1_node_proto_goTypes = []any{
-	(*Repository)(nil),     // 0: quorate.node.v1.Repository
-	(*Source)(nil),         // 1: quorate.node.v1.Source
-	(*CatchUpRequest)(nil), // 2: quorate.node.v1.CatchUpRequest
-	(*CatchUpReply)(nil),   // 3: quorate.node.v1.CatchUpReply
-	(*RemoveRequest)(nil),  // 4: quorate.node.v1.RemoveRequest
-	(*RemoveReply)(nil),    // 5: quorate.node.v1.RemoveReply
-	(*VersionRequest)(nil), // 6: quorate.node.v1.VersionRequest
-	(*VersionReply)(nil),   // 7: quorate.node.v1.VersionReply
+	(*Repository)(nil),       // 0: quorate.node.v1.Repository
+	(*Source)(nil),           // 1: quorate.node.v1.Source
+	(*CatchUpRequest)(nil),   // 2: quorate.node.v1.CatchUpRequest
+	(*CatchUpReply)(nil),     // 3: quorate.node.v1.CatchUpReply
+	(*RemoveRequest)(nil),    // 4: quorate.node.v1.RemoveRequest
+	(*RemoveReply)(nil),      // 5: quorate.node.v1.RemoveReply
+	(*VersionRequest)(nil),   // 6: quorate.node.v1.VersionRequest
+	(*VersionReply)(nil),     // 7: quorate.node.v1.VersionReply
+	(*ReconcileRequest)(nil), // 8: quorate.node.v1.ReconcileRequest
+	(*ReconcileReply)(nil),   // 9: quorate.node.v1.ReconcileReply
 }
 var file_quorate_node_v1_node_proto_depIdxs = []int32{
 	0, // 0: quorate.node.v1.CatchUpRequest.repository:type_name -> quorate.node.v1.Repository
@@ -475,11 +552,13 @@ var file_quorate_node_v1_node_proto_depIdxs = []int32{
 	2, // 3: quorate.node.v1.Node.CatchUp:input_type -> quorate.node.v1.CatchUpRequest
 	4, // 4: quorate.node.v1.Node.Remove:input_type -> quorate.node.v1.RemoveRequest
 	6, // 5: quorate.node.v1.Node.Version:input_type -> quorate.node.v1.VersionRequest
-	3, // 6: quorate.node.v1.Node.CatchUp:output_type -> quorate.node.v1.CatchUpReply
-	5, // 7: quorate.node.v1.Node.Remove:output_type -> quorate.node.v1.RemoveReply
-	7, // 8: quorate.node.v1.Node.Version:output_type -> quorate.node.v1.VersionReply
-	6, // [6:9] is the sub-list for method output_type
-	3, // [3:6] is the sub-list for method input_type
+	8, // 6: quorate.node.v1.Node.Reconcile:input_type -> quorate.node.v1.ReconcileRequest
+	3, // 7: quorate.node.v1.Node.CatchUp:output_type -> quorate.node.v1.CatchUpReply
+	5, // 8: quorate.node.v1.Node.Remove:output_type -> quorate.node.v1.RemoveReply
+	7, // 9: quorate.node.v1.Node.Version:output_type -> quorate.node.v1.VersionReply
+	9, // 10: quorate.node.v1.Node.Reconcile:output_type -> quorate.node.v1.ReconcileReply
+	7, // [7:11] is the sub-list for method output_type
+	3, // [3:7] is the sub-list for method input_type
 	3, // [3:3] is the sub-list for extension type_name
 	3, // [3:3] is the sub-list for extension extendee
 	0, // [0:3] is the sub-list for field type_name
@@ -496,7 +575,7 @@ func file_quorate_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_node_v1_node_proto_rawDesc), len(file_quorate_node_v1_node_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,9 +24,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Node_CatchUp_FullMethodName = "/quorate.node.v1.Node/CatchUp"
-	Node_Remove_FullMethodName  = "/quorate.node.v1.Node/Remove"
-	Node_Version_FullMethodName = "/quorate.node.v1.Node/Version"
+	Node_CatchUp_FullMethodName   = "/quorate.node.v1.Node/CatchUp"
+	Node_Remove_FullMethodName    = "/quorate.node.v1.Node/Remove"
+	Node_Version_FullMethodName   = "/quorate.node.v1.Node/Version"
+	Node_Reconcile_FullMethodName = "/quorate.node.v1.Node/Reconcile"
 )
 
 // NodeClient is the client API for Node service.
@@ -46,11 +47,14 @@ type NodeClient interface {
 	//   - Refuse with FAILED_PRECONDITION if this node is the primary of that epoch.
 	CatchUp(ctx context.Context, in *CatchUpRequest, opts ...grpc.CallOption) (*CatchUpReply, error)
 	// Removes this node's data of a repository. Succeeds if there is none. Keep the stored epoch: it refuses late writes of a
-	// former primary, which would create the data again.
+	// former primary, which would create the data again. Refuse with FAILED_PRECONDITION if this node is the primary of the epoch.
 	Remove(ctx context.Context, in *RemoveRequest, opts ...grpc.CallOption) (*RemoveReply, error)
 	// The version of this node's data of the repository in the metadata. Only node libraries call it: two replicas with the same version
 	// have the same data. nodes/README.md has the rules.
 	Version(ctx context.Context, in *VersionRequest, opts ...grpc.CallOption) (*VersionReply, error)
+	// A write that changes nothing. The router sends it to the primary after a write that was not acknowledged, which some replicas may
+	// have and others not. Make the replicas equal to this node, and name those that are in `quorate-applied`.
+	Reconcile(ctx context.Context, in *ReconcileRequest, opts ...grpc.CallOption) (*ReconcileReply, error)
 }
 
 type nodeClient struct {
@@ -91,6 +95,16 @@ func (c *nodeClient) Version(ctx context.Context, in *VersionRequest, opts ...gr
 	return out, nil
 }
 
+func (c *nodeClient) Reconcile(ctx context.Context, in *ReconcileRequest, opts ...grpc.CallOption) (*ReconcileReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReconcileReply)
+	err := c.cc.Invoke(ctx, Node_Reconcile_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // NodeServer is the server API for Node service.
 // All implementations must embed UnimplementedNodeServer
 // for forward compatibility.
@@ -108,11 +122,14 @@ type NodeServer interface {
 	//   - Refuse with FAILED_PRECONDITION if this node is the primary of that epoch.
 	CatchUp(context.Context, *CatchUpRequest) (*CatchUpReply, error)
 	// Removes this node's data of a repository. Succeeds if there is none. Keep the stored epoch: it refuses late writes of a
-	// former primary, which would create the data again.
+	// former primary, which would create the data again. Refuse with FAILED_PRECONDITION if this node is the primary of the epoch.
 	Remove(context.Context, *RemoveRequest) (*RemoveReply, error)
 	// The version of this node's data of the repository in the metadata. Only node libraries call it: two replicas with the same version
 	// have the same data. nodes/README.md has the rules.
 	Version(context.Context, *VersionRequest) (*VersionReply, error)
+	// A write that changes nothing. The router sends it to the primary after a write that was not acknowledged, which some replicas may
+	// have and others not. Make the replicas equal to this node, and name those that are in `quorate-applied`.
+	Reconcile(context.Context, *ReconcileRequest) (*ReconcileReply, error)
 	mustEmbedUnimplementedNodeServer()
 }
 
@@ -131,6 +148,9 @@ func (UnimplementedNodeServer) Remove(context.Context, *RemoveRequest) (*RemoveR
 }
 func (UnimplementedNodeServer) Version(context.Context, *VersionRequest) (*VersionReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Version not implemented")
+}
+func (UnimplementedNodeServer) Reconcile(context.Context, *ReconcileRequest) (*ReconcileReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Reconcile not implemented")
 }
 func (UnimplementedNodeServer) mustEmbedUnimplementedNodeServer() {}
 func (UnimplementedNodeServer) testEmbeddedByValue()              {}
@@ -207,6 +227,24 @@ func _Node_Version_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Node_Reconcile_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReconcileRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServer).Reconcile(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Node_Reconcile_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServer).Reconcile(ctx, req.(*ReconcileRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Node_ServiceDesc is the grpc.ServiceDesc for Node service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -225,6 +263,10 @@ var Node_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Version",
 			Handler:    _Node_Version_Handler,
+		},
+		{
+			MethodName: "Reconcile",
+			Handler:    _Node_Reconcile_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
