@@ -247,6 +247,14 @@ func receive[T any](t *testing.T, what string, from <-chan T) T {
 	}
 }
 
+// await blocks a hook until a channel is closed or the test ends.
+func await(t *testing.T, released <-chan struct{}) {
+	select {
+	case <-released:
+	case <-t.Context().Done():
+	}
+}
+
 func eventually(t *testing.T, what string, isTrue func() bool) {
 	t.Helper()
 	for until := time.Now().Add(within); !isTrue(); time.Sleep(time.Millisecond) {

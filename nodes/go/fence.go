@@ -173,59 +173,8 @@ func (n *Node) adoptionDue(c *call) bool {
 	return c.primary != n.name && c.state.adopted.Load() < int64(c.epoch)
 }
 
-const (
-	longestHold    = 2 * time.Second
-	startsFor      = 5 * time.Second       // in which supervisors hear what was in the log at the start
-	callsEndWithin = 50 * time.Millisecond // for calls in progress before a hold is confirmed
-	maxWaiting     = 1000                  // calls; further ones are refused
-)
-
-// A hold keeps calls back until its context ends: all while the primary is moved, only writes while a replica is copied from this node.
-type hold struct {
-	context.Context
-	onlyWrites bool
-}
-
-// isHeld tells whether calls of the repository are held back.
-func (r *repository) isHeld(isWrite bool) bool {
-	hold := r.hold.Load()
-	return hold != nil && hold.Err() == nil && (isWrite || !hold.onlyWrites)
-}
-
-// begin counts a call as in progress until end is called. A call that is held back waits for the end of the hold.
-func (n *Node) begin(ctx context.Context, c *call, isWrite bool) (end func(), err error) {
-	r := c.state
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if r.isHeld(isWrite) && n.waiting < maxWaiting {
-		ended := r.hold.Load().Done()
-		n.waiting++
-		n.mu.Unlock()
-		select {
-		case <-ended:
-		case <-ctx.Done():
-		}
-		err := n.accept(c.claim)
-		n.mu.Lock()
-		n.waiting--
-		if err != nil {
-			return nil, err
-		}
-	}
-	if r.isHeld(isWrite) {
-		return nil, n.refuse(held, "calls of this repository are held back for a moment")
-	}
-	inProgress := &r.reads
-	if isWrite {
-		inProgress = &r.writes
-	}
-	*inProgress++
-	return func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		*inProgress--
-	}, nil
-}
+// startsFor is the time after the start in which supervisors hear what was in the log then.
+const startsFor = 5 * time.Second
 
 // A fenceService is quorate.fence.v1.Fence.
 type fenceService struct {
@@ -239,35 +188,6 @@ func (s *fenceService) Announce(ctx context.Context, _ *fencepb.AnnounceRequest)
 		return nil, err
 	}
 	return &fencepb.AnnounceReply{Epoch: c.epoch.String(), AdoptionDue: s.node.adoptionDue(c)}, nil
-}
-
-// Hold begins a hold, or ends it if it lasts no time. Answers when the calls in progress have ended.
-func (s *fenceService) Hold(ctx context.Context, request *fencepb.HoldRequest) (*fencepb.HoldReply, error) {
-	c, err := callOf(ctx)
-	if err != nil {
-		return nil, err
-	}
-	n, r, onlyWrites := s.node, c.state, request.WritesForMs != nil
-	lasting := time.Duration(max(request.ForMs, request.GetWritesForMs())) * time.Millisecond
-	n.mu.Lock()
-	if r.known != c.claim || onlyWrites && r.isHeld(false) {
-		n.mu.Unlock()
-		return &fencepb.HoldReply{}, nil
-	}
-	r.endHold()
-	ctx, r.endHold = context.WithTimeout(n.stopping, min(lasting, longestHold))
-	r.hold.Store(&hold{ctx, onlyWrites})
-	n.mu.Unlock()
-
-	for until := time.Now().Add(callsEndWithin); ctx.Err() == nil && time.Now().Before(until); time.Sleep(time.Millisecond) {
-		n.mu.Lock()
-		haveEnded := r.writes == 0 && (onlyWrites || r.reads == 0)
-		n.mu.Unlock()
-		if haveEnded {
-			break
-		}
-	}
-	return &fencepb.HoldReply{WritesHeld: onlyWrites && lasting > 0}, nil
 }
 
 func (s *fenceService) Report(context.Context, *fencepb.ReportRequest) (*fencepb.ReportReply, error) {

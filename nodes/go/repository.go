@@ -19,9 +19,10 @@ type repository struct {
 	id int64
 
 	// Guarded by Node.mu.
-	known         claim // with the highest epoch
-	reads, writes int   // in progress
-	hold          atomic.Pointer[hold]
+	known         claim     // with the highest epoch
+	reads, writes int       // in progress
+	lastWrite     time.Time // when it ended
+	hold          *hold
 	endHold       context.CancelFunc
 	cancelCopy    context.CancelFunc
 

@@ -116,7 +116,7 @@ func (n *Node) lockAsPrimary(ctx context.Context, c *call) (err error) {
 			r.writeLock.unlock()
 		}
 	}()
-	if r.isHeld(true) {
+	if n.isHeldAtLock(r) {
 		return n.refuse(held, "writes to this repository are held back for a moment")
 	}
 	if r.inSyncUnder != c.epoch {
