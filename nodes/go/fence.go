@@ -65,15 +65,8 @@ func (n *Node) stream(service any, stream grpc.ServerStream, info *grpc.StreamSe
 		return err
 	}
 	defer end()
-	return handler(service, &streamWithContext{stream, ctx})
+	return handler(service, &requestStream{stream, ctx})
 }
-
-type streamWithContext struct {
-	grpc.ServerStream
-	ctx context.Context
-}
-
-func (s *streamWithContext) Context() context.Context { return s.ctx }
 
 // admit checks a call before its service sees it, and waits while calls are held back. The caller calls end after the call.
 func (n *Node) admit(ctx context.Context, method string) (_ context.Context, end func(), err error) {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"unicode"
 	"unicode/utf8"
 
@@ -80,6 +81,7 @@ type call struct {
 	copies         int       // how many nodes must apply a write, this one included
 	after, version string    // the versions before and after a forwarded write
 	sent           metadata.MD
+	recvError      atomic.Pointer[error]
 }
 
 type callKey struct{}

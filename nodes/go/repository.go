@@ -86,8 +86,11 @@ func (n *Node) awaitLock(ctx context.Context, l lock, c *call) error {
 
 // change runs a function that changes the data of a repository, and gives the data a new version. If the function fails, the data keeps
 // its version. The caller holds the data lock.
-func (n *Node) change(r *repository, version string, apply func() error) error {
-	before := r.version
+func (n *Node) change(c *call, version string, apply func() error) error {
+	if err := c.brokenOff(); err != nil {
+		return err
+	}
+	r, before := c.state, c.state.version
 	// The data stays without a version if apply panics.
 	if err := n.forgetVersion(r); err != nil {
 		return err
@@ -95,6 +98,8 @@ func (n *Node) change(r *repository, version string, apply func() error) error {
 	err := apply()
 	if err != nil {
 		version = before
+	} else if err = c.brokenOff(); err != nil {
+		return err // apply has stored a part of the stream, so the data stays without a version.
 	}
 	r.setVersion(version)
 	return err

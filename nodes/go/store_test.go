@@ -56,7 +56,7 @@ func TestVersionIsForgottenBeforeTheDataChanges(t *testing.T) {
 	r := g1.node.repositories[7]
 	r.dataLock <- struct{}{}
 	defer r.dataLock.unlock()
-	ok(t, g1.node.change(r, "next", func() error {
+	ok(t, g1.node.change(&call{state: r}, "next", func() error {
 		expect(t, "the version on disk during a write", stored(), "")
 		return nil
 	}))

@@ -27,6 +27,9 @@ const forwardWithin = 500 * time.Millisecond
 // forward makes the same call to a replica with the given context, which has the metadata and a deadline. It runs for all replicas at once,
 // and may still run for a slow one after Write has returned.
 //
+// apply is not run for a request stream that has broken off. If apply reads the stream itself, it must fail when Recv does: otherwise
+// Write fails and forwards nothing, but what apply has stored stays on this node, and replicas may copy it.
+//
 // A write that has begun runs to its end, even if ctx ends.
 func Write[Reply any](
 	ctx context.Context, node *Node,
@@ -64,7 +67,7 @@ func (n *Node) writeAsReplica(ctx context.Context, c *call, apply func() error) 
 		if r.version == "" || r.version != c.after {
 			return n.refuse(outdatedReplica, n.name+" has missed an earlier write, and must catch up first")
 		}
-		if err := n.change(r, c.version, apply); err != nil {
+		if err := n.change(c, c.version, apply); err != nil {
 			return err
 		}
 	}
@@ -143,7 +146,7 @@ func (n *Node) applyAsPrimary(ctx context.Context, c *call, apply func() error) 
 		}
 	}()
 	after, version = r.ensureVersion(), rand.Text()
-	return after, version, n.change(r, version, apply)
+	return after, version, n.change(c, version, apply)
 }
 
 // reportApplied names this node and the given replicas in the trailer.
