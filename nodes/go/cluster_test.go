@@ -29,6 +29,7 @@ type blobServer struct {
 	t       *testing.T
 	node    *Node
 	folder  string
+	token   string
 	address string
 	conn    *grpc.ClientConn
 	stop    func()
@@ -40,6 +41,8 @@ type blobServer struct {
 	// beforePut and beforeList are called first, if they are set.
 	beforePut  func(*pb.Blob) error
 	beforeList func(context.Context)
+	// beforeForward returns the context and the options of a forwarded call, if it is set.
+	beforeForward func(context.Context) (context.Context, []grpc.CallOption)
 }
 
 // start starts a node in a new folder. It ends with the test.
@@ -54,7 +57,7 @@ func (s *blobServer) open(name string, options ...grpc.ServerOption) {
 	s.t.Helper()
 	var err error
 	logger := slog.New(slog.DiscardHandler)
-	if s.node, err = Open(name, s.folder, Options{CatchUp: s.catchUp, Remove: s.remove, Logger: logger}); err != nil {
+	if s.node, err = Open(name, s.folder, Options{CatchUp: s.catchUp, Remove: s.remove, Logger: logger, Token: s.token}); err != nil {
 		s.t.Fatal(err)
 	}
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -95,7 +98,11 @@ func (s *blobServer) Put(ctx context.Context, blob *pb.Blob) (*pb.PutReply, erro
 			return &pb.PutReply{}, nil
 		},
 		func(ctx context.Context, replica *grpc.ClientConn) error {
-			_, err := pb.NewBlobsClient(replica).Put(ctx, blob)
+			var options []grpc.CallOption
+			if s.beforeForward != nil {
+				ctx, options = s.beforeForward(ctx)
+			}
+			_, err := pb.NewBlobsClient(replica).Put(ctx, blob, options...)
 			return err
 		})
 }

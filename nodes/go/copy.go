@@ -115,7 +115,7 @@ func (n *Node) startCopy(c *call, source *nodepb.Source) <-chan error {
 	n.copies.Go(func() {
 		defer r.copyLock.unlock()
 		defer cancel()
-		err := n.catchUp(c.outgoing(ctx, kindKey, kindRead), c, source)
+		err := n.catchUp(n.outgoing(ctx, c, c.gitalySignature(), kindKey, kindRead), c, source)
 		if err != nil {
 			r.copyFailed = time.Now()
 			err = status.Errorf(status.Code(err), "%s cannot catch up with %s: %s", n.name, source.Storage, status.Convert(err).Message())

@@ -70,6 +70,9 @@ func (n *Node) stream(service any, stream grpc.ServerStream, info *grpc.StreamSe
 
 // admit checks a call before its service sees it, and waits while calls are held back. The caller calls end after the call.
 func (n *Node) admit(ctx context.Context, method string) (_ context.Context, end func(), err error) {
+	if err := n.authenticate(ctx, method); err != nil {
+		return nil, nil, err
+	}
 	if isExempt(method) {
 		ctx, cancel := context.WithCancel(ctx)
 		release := context.AfterFunc(n.stopping, cancel)
@@ -186,7 +189,9 @@ func (s *fenceService) Announce(ctx context.Context, _ *fencepb.AnnounceRequest)
 func (s *fenceService) Report(context.Context, *fencepb.ReportRequest) (*fencepb.ReportReply, error) {
 	s.node.mu.Lock()
 	defer s.node.mu.Unlock()
-	reply := &fencepb.ReportReply{Cluster: s.node.cluster, HighestEpoch: s.node.highest.String(), Log: s.node.store.log}
+	reply := &fencepb.ReportReply{
+		Cluster: s.node.cluster, HighestEpoch: s.node.highest.String(), Log: s.node.store.log, ChecksToken: s.node.signer != nil,
+	}
 	if time.Since(s.node.started) < startsFor {
 		reply.HighestEpochAtStart = proto.String(s.node.highestAtStart.String())
 	}

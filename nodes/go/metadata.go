@@ -22,6 +22,7 @@ const (
 	primaryKey        = "quorate-primary"
 	pathKey           = "quorate-path"
 	kindKey           = "quorate-call"
+	tokenKey          = "quorate-token"
 	primaryAddressKey = "quorate-primary-address"
 	primaryLogKey     = "quorate-primary-log"
 	replicasKey       = "quorate-replicas"
@@ -115,17 +116,6 @@ func (n *Node) parseCall(ctx context.Context) (*call, error) {
 		return nil, n.refuse(dataLost, n.name+" has lost its data: its epoch store is a new one")
 	}
 	return c, nil
-}
-
-// outgoing returns a context for calls to other nodes on behalf of this call.
-func (c *call) outgoing(ctx context.Context, pairs ...string) context.Context {
-	pairs = append(pairs, pathKey, url.PathEscape(c.path))
-	for _, key := range []string{clusterKey, repositoryKey, epochKey, primaryKey, primaryAddressKey, primaryLogKey, requestIDKey} {
-		for _, value := range c.sent[key] {
-			pairs = append(pairs, key, value)
-		}
-	}
-	return metadata.NewOutgoingContext(ctx, metadata.Pairs(pairs...))
 }
 
 // A decoder reads percent-encoded values, and keeps the first problem.

@@ -69,6 +69,9 @@ type Options struct {
 	Credentials credentials.TransportCredentials
 	// Logger gets failed copies and the like. Default: slog.Default().
 	Logger *slog.Logger
+	// Token is the secret that supervisors have as `token` of this node; all nodes of a virtual storage need the same. The node then
+	// refuses calls that are not signed with it, except health checks and reflection, and signs its own. Default: no check.
+	Token string
 }
 
 // A Node is one storage node: the fence in front of its services, and the state of its replicas.
@@ -76,6 +79,7 @@ type Node struct {
 	name    string
 	options Options
 	store   *store
+	signer  signer // nil without a token
 
 	started        time.Time
 	highestAtStart epoch
@@ -103,12 +107,14 @@ func Open(name, folder string, options Options) (*Node, error) {
 		options.Credentials = insecure.NewCredentials()
 	}
 	options.Logger = cmp.Or(options.Logger, slog.Default())
+	signer := newSigner(options.Token)
+	options.Token = ""
 	store, err := openStore(folder)
 	if err != nil {
 		return nil, err
 	}
 	n := &Node{
-		name: name, options: options, store: store, connections: map[string]*grpc.ClientConn{},
+		name: name, options: options, store: store, signer: signer, connections: map[string]*grpc.ClientConn{},
 		repositories: map[int64]*repository{},
 	}
 	err = store.load(func(accepted claim, version string) {

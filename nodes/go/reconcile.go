@@ -55,7 +55,7 @@ func (n *Node) catchUpReplicas(ctx context.Context, c *call) error {
 		Repository: &nodepb.Repository{Path: c.path},
 		Source:     &nodepb.Source{Storage: n.name, Target: c.primaryAddress, Tls: n.usesTLS()},
 	}
-	ctx, cancel := context.WithTimeout(c.outgoing(ctx), catchUpWithin+othersWithin)
+	ctx, cancel := context.WithTimeout(n.outgoing(ctx, c, c.gitalySignature()), catchUpWithin+othersWithin)
 	defer cancel()
 	timeout := time.AfterFunc(catchUpWithin, cancel)
 	defer timeout.Stop()

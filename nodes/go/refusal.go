@@ -18,6 +18,7 @@ const (
 	invalidMetadata = "INVALID_METADATA"
 	notPrimary      = "NOT_PRIMARY"
 	outdatedReplica = "OUTDATED_REPLICA"
+	invalidToken    = "INVALID_TOKEN"
 	dataLost        = "DATA_LOST"
 	tooFewReplicas  = "TOO_FEW_REPLICAS"
 	notCaughtUp     = "NOT_CAUGHT_UP"
@@ -48,6 +49,8 @@ func (r *refusal) Error() string { return r.message }
 func (r *refusal) GRPCStatus() *status.Status {
 	code := codes.FailedPrecondition
 	switch r.info.Reason {
+	case invalidToken:
+		code = codes.Unauthenticated
 	case dataLost, tooFewReplicas, notCaughtUp, held:
 		code = codes.Unavailable // The same call can succeed later.
 	}

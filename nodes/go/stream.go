@@ -33,3 +33,17 @@ func (c *call) brokenOff() error {
 	}
 	return nil
 }
+
+// A forwardedStream is a stream to another node. Once its context has ended it does not send its end, which could overtake the
+// cancellation and make a part of the request look complete.
+type forwardedStream struct {
+	grpc.ClientStream
+	ctx context.Context
+}
+
+func (s *forwardedStream) CloseSend() error {
+	if s.ctx.Err() != nil {
+		return nil // RecvMsg returns the error.
+	}
+	return s.ClientStream.CloseSend()
+}

@@ -21,8 +21,6 @@ var uploadStream = grpc.StreamDesc{StreamName: "Upload", ClientStreams: true}
 type uploads struct {
 	*blobServer
 	readsInApply bool
-	// afterSend is called after each chunk that is forwarded, and tells whether to go on.
-	afterSend func(context.Context) bool
 	// received and ended deliver an entry for each chunk and each call.
 	received, ended chan error
 }
@@ -54,7 +52,7 @@ func (u *uploads) upload(_ any, stream grpc.ServerStream) error {
 			return nil, nil
 		},
 		func(ctx context.Context, replica *grpc.ClientConn) error {
-			_, err := sendChunks(ctx, replica, chunks, u.afterSend)
+			_, err := sendChunks(ctx, replica, chunks)
 			return err
 		})
 	u.ended <- err
@@ -65,7 +63,7 @@ func (u *uploads) upload(_ any, stream grpc.ServerStream) error {
 }
 
 // sendChunks uploads chunks, and returns the storages that applied them.
-func sendChunks(ctx context.Context, conn *grpc.ClientConn, chunks []string, afterSend func(context.Context) bool) (string, error) {
+func sendChunks(ctx context.Context, conn *grpc.ClientConn, chunks []string) (string, error) {
 	stream, err := conn.NewStream(ctx, &uploadStream, uploadMethod)
 	if err != nil {
 		return "", err
@@ -73,9 +71,6 @@ func sendChunks(ctx context.Context, conn *grpc.ClientConn, chunks []string, aft
 	for _, chunk := range chunks {
 		if err := stream.SendMsg(&pb.Blob{Data: []byte(chunk)}); err != nil && err != io.EOF {
 			return "", err
-		}
-		if afterSend != nil && !afterSend(ctx) {
-			break
 		}
 	}
 	_ = stream.CloseSend()
@@ -98,7 +93,7 @@ func (u *uploads) breakOff(ctx context.Context) error {
 func TestStreamReachesTheReplicas(t *testing.T) {
 	g1, g2 := startUploads(t, "g1"), startUploads(t, "g2")
 	g1.mustPut(t, "a", "2", g2.blobServer)
-	applied, err := sendChunks(g1.under("1.1", copiesKey, "2", replicasKey, replicaList(g2.blobServer)), g1.conn, []string{"a", "b", "c"}, nil)
+	applied, err := sendChunks(g1.under("1.1", copiesKey, "2", replicasKey, replicaList(g2.blobServer)), g1.conn, []string{"a", "b", "c"})
 	ok(t, err)
 	expect(t, "applied", applied, "g1,g2")
 	expect(t, "the upload", g2.contents()["upload"], "abc")
@@ -118,7 +113,7 @@ func TestStreamWithAMessageThatCannotBeReadIsNotApplied(t *testing.T) {
 		g1: g1.under("1.1", copiesKey, "1"),
 		g2: g1.under("1.1", afterKey, g2.version(t, g1.under("1.1")), versionKey, "next"),
 	} {
-		_, err := sendChunks(claim, to.conn, []string{"short", strings.Repeat("long", 1000)}, nil)
+		_, err := sendChunks(claim, to.conn, []string{"short", strings.Repeat("long", 1000)})
 		expect(t, "the client's code", status.Code(err), codes.ResourceExhausted)
 		err = receive(t, "the handler ends", to.ended)
 		expect(t, "the upload", to.contents()["upload"], "")
@@ -141,5 +136,24 @@ func TestStreamThatBreaksOffWhileItIsAppliedGetsNoVersionAndIsNotForwarded(t *te
 	expect(t, "code on the replica", status.Code(err), codes.Canceled)
 	if version := g2.version(t, g1.under("1.1")); version == before || version == "next" {
 		t.Fatalf("a part of the stream has the version %s", version)
+	}
+}
+
+func TestForwardedStreamThatIsCancelledDoesNotLookComplete(t *testing.T) {
+	g1, g2 := startUploads(t, "g1"), startUploads(t, "g2")
+	g1.mustPut(t, "a", "2", g2.blobServer)
+	conn, err := g1.node.connection(g2.address)
+	ok(t, err)
+	// The end of the stream races with the cancellation.
+	for range 200 {
+		ctx, cancel := context.WithCancel(g1.under("1.1", afterKey, g2.version(t, g1.under("1.1")), versionKey, "next"))
+		stream, err := conn.NewStream(ctx, &uploadStream, uploadMethod)
+		ok(t, err)
+		ok(t, stream.SendMsg(&pb.Blob{Data: []byte("first half")}))
+		receive(t, "the chunk has arrived", g2.received)
+		cancel()
+		ok(t, stream.CloseSend())
+		receive(t, "the handler ends", g2.ended)
+		expect(t, "the upload", g2.contents()["upload"], "")
 	}
 }

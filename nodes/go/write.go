@@ -24,8 +24,9 @@ const forwardWithin = 500 * time.Millisecond
 // apply changes the data of this node, and returns when it is on disk. If it fails, it must have changed nothing. Write runs it while no
 // other change of the repository's data runs. A replica that has the write already answers without it, with the zero value.
 //
-// forward makes the same call to a replica with the given context, which has the metadata and a deadline. It runs for all replicas at once,
-// and may still run for a slow one after Write has returned.
+// forward makes the same call to a replica with the given context, which has the claim and a deadline. The connection adds the
+// client's metadata, except keys that forward sets itself. forward runs for all replicas at once, and may still run for a slow one after
+// Write has returned.
 //
 // apply is not run for a request stream that has broken off. If apply reads the stream itself, it must fail when Recv does: otherwise
 // Write fails and forwards nothing, but what apply has stored stays on this node, and replicas may copy it.
@@ -97,7 +98,7 @@ func (n *Node) writeAsPrimary(ctx context.Context, c *call, apply func() error, 
 	if err := n.accept(c.claim); err != nil {
 		return afterEffect(err)
 	}
-	r.inSync = n.forward(c.outgoing(ctx, kindKey, kindWrite, afterKey, after, versionKey, version), c, forward)
+	r.inSync = n.forward(n.outgoing(ctx, c, c.clientMetadata(), kindKey, kindWrite, afterKey, after, versionKey, version), c, forward)
 	return n.reportApplied(ctx, r.inSync)
 }
 
@@ -231,6 +232,7 @@ func (n *Node) connection(target string) (*grpc.ClientConn, error) {
 		// connection if they get several pings while they prepare their first message, so these are rare.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
 		grpc.WithDisableServiceConfig(),
+		grpc.WithUnaryInterceptor(n.unaryToPeer), grpc.WithStreamInterceptor(n.streamToPeer),
 		// The other node accepted the message, too.
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 	)
