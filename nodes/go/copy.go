@@ -115,7 +115,10 @@ func (n *Node) startCopy(c *call, source *nodepb.Source) <-chan error {
 	n.copies.Go(func() {
 		defer r.copyLock.unlock()
 		defer cancel()
-		err := n.catchUp(n.outgoing(ctx, c, c.gitalySignature(), kindKey, kindRead), c, source)
+		toSource := n.outgoing(ctx, c, c.gitalySignature(), kindKey, kindRead)
+		err := n.peers.call(toSource, source.Target, silentSourceAfter, func(ctx context.Context, conn *grpc.ClientConn) error {
+			return n.catchUp(ctx, c, source, conn)
+		})
 		if err != nil {
 			r.copyFailed = time.Now()
 			err = status.Errorf(status.Code(err), "%s cannot catch up with %s: %s", n.name, source.Storage, status.Convert(err).Message())
@@ -131,13 +134,9 @@ func (n *Node) startCopy(c *call, source *nodepb.Source) <-chan error {
 }
 
 // catchUp compares the data with the source's, and copies it if it differs.
-func (n *Node) catchUp(ctx context.Context, c *call, source *nodepb.Source) error {
+func (n *Node) catchUp(ctx context.Context, c *call, source *nodepb.Source, conn *grpc.ClientConn) error {
 	// A later epoch ends only copies that have begun.
 	if err := n.accept(c.claim); err != nil {
-		return err
-	}
-	conn, err := n.connection(source.Target)
-	if err != nil {
 		return err
 	}
 	version, err := versionOf(ctx, conn)

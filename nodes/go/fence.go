@@ -150,7 +150,7 @@ func (n *Node) learn(c claim) (known claim) {
 	if r == nil {
 		r = &repository{
 			id: c.repository, known: c, endHold: func() {}, cancelCopy: func() {},
-			copyLock: make(lock, 1), writeLock: make(lock, 1), dataLock: make(lock, 1),
+			copyLock: make(lock, 1), writeLock: make(lock, 1), dataLock: make(lock, 1), lagging: map[string]*forwarded{},
 		}
 		r.idle = time.AfterFunc(idleBeforeStored, func() { n.storeVersion(r) })
 		r.idle.Stop()

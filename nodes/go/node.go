@@ -79,6 +79,7 @@ type Node struct {
 	name    string
 	options Options
 	store   *store
+	peers   *peers
 	signer  signer // nil without a token
 
 	started        time.Time
@@ -93,8 +94,7 @@ type Node struct {
 	cluster      string
 	highest      epoch
 	repositories map[int64]*repository
-	connections  map[string]*grpc.ClientConn // to other nodes, by address
-	waiting      int                         // calls that are held back
+	waiting      int // calls that are held back
 }
 
 // Open opens a node with its storage name. The folder gets a file with the accepted epochs. It must lie beside the service's data: who
@@ -113,10 +113,8 @@ func Open(name, folder string, options Options) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Node{
-		name: name, options: options, store: store, signer: signer, connections: map[string]*grpc.ClientConn{},
-		repositories: map[int64]*repository{},
-	}
+	n := &Node{name: name, options: options, store: store, signer: signer, repositories: map[int64]*repository{}}
+	n.peers = n.newPeers()
 	err = store.load(func(accepted claim, version string) {
 		n.learn(accepted)
 		r := n.repositories[accepted.repository]
@@ -149,15 +147,19 @@ func (n *Node) Register(server grpc.ServiceRegistrar) {
 
 // Serve answers calls until ctx ends. Then it lets the calls in progress end, for at most five seconds, and closes the node.
 func (n *Node) Serve(ctx context.Context, server *grpc.Server, listener net.Listener) error {
+	halt := func() {
+		go n.peers.close() // Else the server would wait for writes that wait for replicas.
+		server.Stop()
+	}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
 	select {
 	case err := <-served:
-		server.Stop()
+		halt()
 		return errors.Join(err, n.Close())
 	case <-ctx.Done():
 		n.stop()
-		defer time.AfterFunc(stopWithin, server.Stop).Stop()
+		defer time.AfterFunc(stopWithin, halt).Stop()
 		server.GracefulStop()
 		<-served
 		return n.Close()
@@ -175,11 +177,7 @@ func (n *Node) Close() error {
 	if <-waiting.Done(); waiting.Err() == context.DeadlineExceeded {
 		n.options.Logger.Warn("a copy did not end in time", "node", n.name)
 	}
-	n.mu.Lock()
-	for _, conn := range n.connections {
-		_ = conn.Close()
-	}
-	n.mu.Unlock()
+	n.peers.close()
 	n.storeVersions()
 	return n.store.db.Close()
 }

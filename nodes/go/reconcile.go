@@ -59,7 +59,7 @@ func (n *Node) catchUpReplicas(ctx context.Context, c *call) error {
 	defer cancel()
 	timeout := time.AfterFunc(catchUpWithin, cancel)
 	defer timeout.Stop()
-	answers := n.callAll(asked, func(conn *grpc.ClientConn) error {
+	answers := n.peers.callAll(ctx, asked, func(ctx context.Context, conn *grpc.ClientConn) error {
 		_, err := nodepb.NewNodeClient(conn).CatchUp(ctx, request)
 		return err
 	})
@@ -73,7 +73,7 @@ func (n *Node) catchUpReplicas(ctx context.Context, c *call) error {
 		switch answer := <-answers; {
 		case answer.err == nil:
 			r.inSync = append(r.inSync, answer.from)
-			r.silent.Delete(answer.from)
+			delete(r.lagging, answer.from)
 		case ctx.Err() != nil:
 			why = answer.from + " has not caught up within " + catchUpWithin.String()
 		default:

@@ -35,8 +35,8 @@ type repository struct {
 	writeLock   lock
 	inSyncUnder epoch
 	inSync      []string
-	// silent has the replicas that let a write time out and have not answered since. The value tells whether a write is on its way.
-	silent sync.Map
+	// lagging has the last call to each replica that writes do not wait for, unless that call got a response. writeLock guards it.
+	lagging map[string]*forwarded
 
 	// dataLock is held while the data changes. It guards the fields below.
 	dataLock lock

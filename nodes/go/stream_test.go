@@ -142,12 +142,12 @@ func TestStreamThatBreaksOffWhileItIsAppliedGetsNoVersionAndIsNotForwarded(t *te
 func TestForwardedStreamThatIsCancelledDoesNotLookComplete(t *testing.T) {
 	g1, g2 := startUploads(t, "g1"), startUploads(t, "g2")
 	g1.mustPut(t, "a", "2", g2.blobServer)
-	conn, err := g1.node.connection(g2.address)
+	p, err := g1.node.peers.acquire(g2.address)
 	ok(t, err)
 	// The end of the stream races with the cancellation.
 	for range 200 {
 		ctx, cancel := context.WithCancel(g1.under("1.1", afterKey, g2.version(t, g1.under("1.1")), versionKey, "next"))
-		stream, err := conn.NewStream(ctx, &uploadStream, uploadMethod)
+		stream, err := p.data.NewStream(ctx, &uploadStream, uploadMethod)
 		ok(t, err)
 		ok(t, stream.SendMsg(&pb.Blob{Data: []byte("first half")}))
 		receive(t, "the chunk has arrived", g2.received)

@@ -4,19 +4,14 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"math"
 	"net/url"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
-
-const forwardWithin = 500 * time.Millisecond
 
 // Write applies a write on this node and, if it is the primary, on the replicas. Call it once in the handler of each method that writes:
 // the same handler serves the call on the primary and on the replicas.
@@ -31,7 +26,8 @@ const forwardWithin = 500 * time.Millisecond
 // apply is not run for a request stream that has broken off. If apply reads the stream itself, it must fail when Recv does: otherwise
 // Write fails and forwards nothing, but what apply has stored stays on this node, and replicas may copy it.
 //
-// A write that has begun runs to its end, even if ctx ends.
+// A write that has begun runs to its end, even if ctx ends. It waits for the replicas that it needs until the deadline of ctx, or five
+// minutes without one, and for the others half a second plus the time that it has taken.
 func Write[Reply any](
 	ctx context.Context, node *Node,
 	apply func(repository Repository) (Reply, error),
@@ -78,6 +74,7 @@ func (n *Node) writeAsReplica(ctx context.Context, c *call, apply func() error) 
 
 // writeAsPrimary applies a write here and on the replicas. The trailer names those that have it.
 func (n *Node) writeAsPrimary(ctx context.Context, c *call, apply func() error, forward func(context.Context, *grpc.ClientConn) error) error {
+	clientDeadline, _ := ctx.Deadline()
 	// The client may give up from here on.
 	ctx = context.WithoutCancel(ctx)
 	if err := n.lockAsPrimary(ctx, c); err != nil {
@@ -90,6 +87,7 @@ func (n *Node) writeAsPrimary(ctx context.Context, c *call, apply func() error, 
 			return err
 		}
 	}
+	timing := writeTiming{began: time.Now(), clientDeadline: clientDeadline}
 	after, version, err := n.applyAsPrimary(ctx, c, apply)
 	if err != nil {
 		return err
@@ -98,7 +96,8 @@ func (n *Node) writeAsPrimary(ctx context.Context, c *call, apply func() error, 
 	if err := n.accept(c.claim); err != nil {
 		return afterEffect(err)
 	}
-	r.inSync = n.forward(n.outgoing(ctx, c, c.clientMetadata(), kindKey, kindWrite, afterKey, after, versionKey, version), c, forward)
+	toReplicas := n.outgoing(ctx, c, c.clientMetadata(), kindKey, kindWrite, afterKey, after, versionKey, version)
+	r.inSync = n.forward(toReplicas, c, timing, forward)
 	return n.reportApplied(ctx, r.inSync)
 }
 
@@ -157,88 +156,4 @@ func (n *Node) reportApplied(ctx context.Context, replicas []string) error {
 		applied += "," + url.PathEscape(name)
 	}
 	return grpc.SetTrailer(ctx, metadata.Pairs(appliedKey, applied))
-}
-
-// forward sends a write to all replicas at once, and returns the names of those that applied it.
-func (n *Node) forward(ctx context.Context, c *call, forward func(context.Context, *grpc.ClientConn) error) (applied []string) {
-	send := func(conn *grpc.ClientConn) error {
-		ctx, cancel := context.WithTimeout(ctx, forwardWithin)
-		defer cancel()
-		return forward(ctx, conn)
-	}
-	silent := &c.state.silent
-	var awaited []replica
-	for _, to := range c.replicas {
-		if _, isSilent := silent.Load(to.name); !isSilent {
-			awaited = append(awaited, to)
-		} else if silent.CompareAndSwap(to.name, false, true) {
-			go func() {
-				switch answer := <-n.callAll([]replica{to}, send); status.Code(answer.err) {
-				case codes.DeadlineExceeded, codes.Unavailable:
-					silent.CompareAndSwap(to.name, true, false)
-				default:
-					silent.Delete(to.name)
-				}
-			}()
-		}
-	}
-	answers := n.callAll(awaited, send)
-	for range awaited {
-		switch answer := <-answers; status.Code(answer.err) {
-		case codes.OK:
-			applied = append(applied, answer.from)
-		case codes.DeadlineExceeded:
-			silent.Store(answer.from, false)
-		}
-	}
-	return applied
-}
-
-// An answer is how a call to a replica ended.
-type answer struct {
-	from string
-	err  error
-}
-
-// callAll calls replicas at once, each with a connection to it.
-func (n *Node) callAll(replicas []replica, call func(*grpc.ClientConn) error) <-chan answer {
-	answers := make(chan answer, len(replicas))
-	for _, to := range replicas {
-		go func() {
-			conn, err := n.connection(to.target)
-			if err == nil {
-				err = call(conn)
-			}
-			answers <- answer{to.name, err}
-		}()
-	}
-	return answers
-}
-
-// connection returns the connection to another node. gRPC closes it after half an hour without calls, and opens it again with the next one.
-func (n *Node) connection(target string) (*grpc.ClientConn, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if known := n.connections[target]; known != nil {
-		return known, nil
-	}
-	conn, err := grpc.NewClient(target,
-		grpc.WithTransportCredentials(n.options.Credentials),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 800 * time.Millisecond},
-			MinConnectTimeout: time.Second,
-		}),
-		// Otherwise a copy would wait forever for a source that has lost its power, or is frozen. Servers in other languages close the
-		// connection if they get several pings while they prepare their first message, so these are rare.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
-		grpc.WithDisableServiceConfig(),
-		grpc.WithUnaryInterceptor(n.unaryToPeer), grpc.WithStreamInterceptor(n.streamToPeer),
-		// The other node accepted the message, too.
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
-	)
-	if err != nil {
-		return nil, fmt.Errorf("its address %q cannot be used: %w", target, err)
-	}
-	n.connections[target] = conn
-	return conn, nil
 }

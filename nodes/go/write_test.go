@@ -132,6 +132,7 @@ func TestSlowReplicaMissesNoWritesToOtherRepositories(t *testing.T) {
 		ok(t, err)
 		return strings.Join(trailer[appliedKey], "")
 	}
+	expect(t, "applied before the replica is slow", putInto("8", "2"), "g1,g2")
 	release := make(chan struct{})
 	defer close(release)
 	g2.beforePut = func(blob *pb.Blob) error {
@@ -141,7 +142,7 @@ func TestSlowReplicaMissesNoWritesToOtherRepositories(t *testing.T) {
 		return nil
 	}
 	expect(t, "applied in the first repository", putInto("7", "2"), "g1,g2")
-	expect(t, "applied in the slow one", putInto("8", "2"), "g1")
+	expect(t, "applied in the slow one", putInto("8", "1"), "g1")
 	expect(t, "applied in the first one after that", putInto("7", "1"), "g1,g2")
 }
 
