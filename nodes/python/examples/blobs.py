@@ -1,11 +1,14 @@
 """A highly available service for blobs, over quorate_node and SQLite.
 
 python3 blobs.py --name g1 --listen 127.0.0.1:2305 --data /var/lib/blobs
+
+With the environment variable QUORATE_NODE_TOKEN the node refuses calls that are not signed with that token.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import signal
 import sqlite3
 import sys
@@ -28,7 +31,8 @@ class Blobs(BlobsServicer):
     """The service. The same code runs on the primary and on the replicas."""
 
     def __init__(self, name: str, folder: Path) -> None:
-        self.node = Node(name, folder, catch_up=self.catch_up, remove=self.remove)
+        token = os.environ.get("QUORATE_NODE_TOKEN") or None
+        self.node = Node(name, folder, catch_up=self.catch_up, remove=self.remove, token=token)
         self.path, self.lock = folder / "blobs.db", Lock()
         self.database = sqlite3.connect(self.path, check_same_thread=False)
         self.database.execute("PRAGMA journal_mode = WAL")
@@ -83,7 +87,7 @@ def main() -> None:
     try:
         blobs = Blobs(given.name, given.data)
         options = [("grpc.so_reuseport", 0)]  # Else a second server could listen on the same port.
-        server = grpc.server(ThreadPoolExecutor(16), None, [blobs.node], options, maximum_concurrent_rpcs=1000)
+        server = grpc.server(ThreadPoolExecutor(16), None, [blobs.node], options, maximum_concurrent_rpcs=10_000)
         server.add_insecure_port(given.listen)
     except (OSError, RuntimeError, ValueError, sqlite3.Error) as error:
         sys.exit(f"blobs: {error}")

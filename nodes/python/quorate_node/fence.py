@@ -18,7 +18,7 @@ from .generated.fence_pb2 import (
     ReportRequest,
 )
 from .generated.fence_pb2_grpc import FenceServicer
-from .holds import Holds
+from .holds import Holds, Scope
 from .metadata import CallMetadata, Epoch
 from .store import Store
 
@@ -29,8 +29,8 @@ LATEST_MAX = 1_000
 class Fence(FenceServicer):
     """The node has checked and stored the epoch of each call already, except for those of the reports."""
 
-    def __init__(self, store: Store, holds: Holds, copies: Copies) -> None:
-        self._store, self._holds, self._copies = store, holds, copies
+    def __init__(self, store: Store, holds: Holds, copies: Copies, checks_token: bool) -> None:
+        self._store, self._holds, self._copies, self._checks_token = store, holds, copies, checks_token
 
     def Announce(self, request: AnnounceRequest, context: grpc.ServicerContext) -> AnnounceReply:
         """Answer a new primary."""
@@ -39,14 +39,21 @@ class Fence(FenceServicer):
 
     def Hold(self, request: HoldRequest, context: grpc.ServicerContext) -> HoldReply:
         """Hold calls back."""
-        only_writes = request.HasField("writes_for_ms")
-        duration = (request.writes_for_ms if only_writes else request.for_ms) / 1000
         claim = CallMetadata(context.invocation_metadata()).claim()
-        return HoldReply(writes_held=self._holds.hold(claim, only_writes, duration))
+        if not request.HasField("writes_for_ms"):
+            self._holds.hold(claim, Scope.ALL, request.for_ms / 1000)
+            return HoldReply()
+        self._holds.hold(claim, Scope.NEW_WRITES if request.drain else Scope.WRITES, request.writes_for_ms / 1000)
+        reply = HoldReply(writes_held=request.writes_for_ms > 0 and not self._holds.is_held(claim, Scope.ALL))
+        if request.drain:
+            reply.writes_idle_ms = int(self._holds.writes_idle(claim.repository) * 1000)
+        return reply
 
     def Report(self, request: ReportRequest, context: grpc.ServicerContext) -> ReportReply:
         """Name the cluster, the highest epoch and the store."""
-        return self._store.report()
+        report = self._store.report()
+        report.checks_token = self._checks_token
+        return report
 
     def RecordWrite(self, request: RecordWriteRequest, context: grpc.ServicerContext) -> RecordWriteReply:
         """Record which generation this node has."""

@@ -9,13 +9,24 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from .refusal import Refusal, precondition
+from .tokens import TOKEN_KEY
 
 Pairs = tuple[tuple[str, str], ...]
+# Values of keys that end with `-bin` are bytes.
+Metadata = tuple[tuple[str, str | bytes], ...]
 
 NAME = re.compile(r"[^\x00-\x1f\x7f-\x9f]{1,255}")
 NUMBER = re.compile(r"[0-9]{1,19}")
 EPOCH = re.compile(r"([0-9]{1,8})\.([0-9]{1,12})")
 INCOMPLETE_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
+# Headers that belong to one HTTP/2 request or connection, not to the client's call.
+TRANSPORT_KEY = re.compile(
+    r":.*|grpc-.*|connection|content-length|content-type|host|keep-alive|proxy-connection|te|transfer-encoding|upgrade"
+    r"|user-agent"
+)
+# What gRPC allows in metadata. grpcio receives more, but cannot send it.
+LEGAL_KEY = re.compile(r"[0-9a-z_.-]+")
+LEGAL_TEXT = re.compile(r"[ -~]*")
 
 
 class Epoch(NamedTuple):
@@ -89,9 +100,11 @@ class CallMetadata:
     """
 
     def __init__(self, metadata: Iterable[tuple[str, str | bytes]]) -> None:
+        self._all = tuple((key, value) for key, value in metadata)
         self._values: dict[str, str] = {}
-        for key, value in metadata:
-            if key.startswith("quorate-") and isinstance(value, str):
+        for key, value in self._all:
+            # Errors quote these values, so the token's signature is not among them.
+            if key.startswith("quorate-") and key != TOKEN_KEY and isinstance(value, str):
                 if key in self._values:
                     raise invalid(key, value, "present only once")
                 self._values[key] = value
@@ -99,6 +112,35 @@ class CallMetadata:
     def text(self, key: str) -> str:
         """A decoded value; empty if it is missing."""
         return _decoded(key, self._values.get(key, ""))
+
+    def pairs_of(self, key: str) -> Pairs:
+        """All values of a key, as they were sent."""
+        return tuple((key, value) for each, value in self._all if each == key and isinstance(value, str))
+
+    def kind(self) -> str:
+        """What the caller says that the call is: `read` or `write`. Empty if it does not say."""
+        kind = self.text("quorate-call")
+        if kind not in ("", "read", "write"):
+            raise invalid("quorate-call", kind, "`read` or `write`")
+        return kind
+
+    def of_client(self) -> Metadata:
+        """The client's own metadata, for forwarded writes. Fails with ValueError if that cannot be sent."""
+        pairs = tuple(
+            pair for pair in self._all if not (pair[0].startswith("quorate-") or TRANSPORT_KEY.fullmatch(pair[0]))
+        )
+        for key, value in pairs:
+            if not LEGAL_KEY.fullmatch(key) or (isinstance(value, str) and not LEGAL_TEXT.fullmatch(value)):
+                raise ValueError(
+                    f"the metadata {key[:80]!r} cannot be forwarded to the replicas: gRPC allows only"
+                    " `0-9a-z_.-` in keys, and printable ASCII in values unless the key ends with `-bin`"
+                )
+        return pairs
+
+    def for_copy(self, claim: Claim, path: str) -> Pairs:
+        """The metadata of catch-ups and copies. Only Gitaly's credentials are passed on: a client's could hide data."""
+        signatures = (pair for pair in self.pairs_of("authorization") if pair[1].startswith("Bearer v2."))
+        return (*claim.pairs(), *encoded({"quorate-path": path}), *signatures)
 
     def claim(self) -> Claim:
         """The claim, which each fenced call must have."""

@@ -1,130 +1,92 @@
-"""What a primary does with the other replicas of a repository."""
+"""How a primary brings the other replicas in sync before a write."""
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor, as_completed, wait
+import time
+from concurrent.futures import ThreadPoolExecutor, as_completed, wait
 from concurrent.futures import TimeoutError as FutureTimeoutError
-
-import grpc
+from contextlib import suppress
 
 from .generated.node_pb2 import CatchUpRequest, Repository, Source
 from .generated.node_pb2_grpc import NodeStub
-from .metadata import CallMetadata, Claim, Peer, encoded, invalid
-from .peers import Connections, with_metadata
+from .metadata import CallMetadata, Claim, Peer
+from .peers import Connections, Outcome
 from .refusal import unavailable
-from .replicas import Others, Replica
+from .replicas import Others, Replica, held
 
 # How long a write waits for replicas that have to catch up first.
 CATCH_UP_WITHIN = 1.0
 # How long it then waits for those that it does not need. Else they would miss the write, and have to be copied.
 CATCH_UP_REST_WITHIN = 0.2
-# How long a replica may take to apply a write.
-APPLY_WITHIN = 0.5
-
-log = logging.getLogger("quorate_node")
 
 
 class OtherReplicas:
     """The other replicas of a repository, for one write of its primary."""
 
-    def __init__(
-        self, name: str, claim: Claim, call: CallMetadata, connections: Connections, threads: ThreadPoolExecutor
-    ) -> None:
-        self._name, self._claim, self._call = name, claim, call
-        self._connections, self._threads = connections, threads
-        self._peers = [peer for peer in call.replicas() if peer.storage != name]
-        self._copies = call.copies()
+    def __init__(self, claim: Claim, call: CallMetadata, connections: Connections, threads: ThreadPoolExecutor) -> None:
+        self.claim, self.call, self.connections, self.threads = claim, call, connections, threads
+        self.peers = [peer for peer in call.replicas() if peer.storage != claim.primary]
+        self.copies = call.copies()
+        self._arrived = time.monotonic()
 
     def prepare(self, replica: Replica) -> None:
-        """Let replicas that missed writes catch up if this write needs them. Refuse it if too few are in step."""
-        if replica.others.epoch != self._claim.epoch:
-            replica.others = Others(self._claim.epoch)
-        known, version = replica.others.versions, replica.version
-        missing = [peer for peer in self._peers if not version or known.get(peer.storage) != version]
-        in_step = 1 + len(self._peers) - len(missing)
-        if in_step < self._copies <= 1 + len(self._peers):
-            replica.waits_for_others = True
-            try:
-                in_step += self._catch_up(missing, replica, self._copies - in_step)
-            finally:
-                replica.waits_for_others = False
-        if in_step < self._copies:
-            text = f"a write to repository {self._claim.repository} needs {self._copies} nodes, and {in_step} are ready"
+        """Let replicas that missed writes catch up if this write needs them. Refuse it if too few are in sync."""
+        if replica.others.epoch != self.claim.epoch:
+            replica.others = Others(self.claim.epoch)
+        missing = [peer for peer in self.peers if not replica.others.is_in_sync(peer.storage, replica.version)]
+        in_sync = 1 + len(self.peers) - len(missing)
+        # Writes that queued behind a catch-up share its failure, instead of waiting for one each.
+        if in_sync < self.copies <= 1 + len(self.peers) and replica.others.catch_up_failed < self._arrived:
+            in_sync += len(self._catch_up(missing, replica, self.copies - in_sync))
+            if in_sync < self.copies:
+                replica.others.catch_up_failed = time.monotonic()
+        self._require(in_sync)
+
+    def reconcile(self, replica: Replica) -> list[str]:
+        """Let all replicas catch up. Returns the storages that have."""
+        if replica.others.epoch != self.claim.epoch:
+            replica.others = Others(self.claim.epoch)
+        replica.others.versions.clear()
+        caught_up = self._catch_up(self.peers, replica, self.copies - 1)
+        self._require(1 + len(caught_up))
+        return caught_up
+
+    def _require(self, in_sync: int) -> None:
+        if in_sync < self.copies:
+            text = f"a write to repository {self.claim.repository} needs {self.copies} nodes, and {in_sync} are ready"
             raise unavailable("TOO_FEW_REPLICAS", text)
 
-    def _catch_up(self, missing: list[Peer], replica: Replica, needed: int) -> int:
+    def _catch_up(self, missing: list[Peer], replica: Replica, needed: int) -> list[str]:
         """Ask replicas to catch up with this node, until enough have done so. The others go on with it."""
-        target, path = self._call.text("quorate-primary-address"), self._call.text("quorate-path")
-        if not target:
-            raise invalid("quorate-primary-address", target, "the address from which replicas can catch up")
-        source = Source(storage=self._name, target=target, tls=self._connections.are_secure)
-        request = CatchUpRequest(repository=Repository(path=path), source=source)
-        metadata = self._claim.pairs() + encoded({"quorate-path": path})
-        with replica.data_lock:
+        with held(replica.data_lock, "the write before"):
+            replica.refuse_while_copying(self.claim.epoch)
             version = replica.named_version()
-        others, connections = replica.others, self._connections
+        target, path = self.call.text("quorate-primary-address"), self.call.text("quorate-path")
+        if not target:
+            # The router withholds the address unless this node is up to date, so no replica may copy from it.
+            return []
+        source = Source(storage=self.claim.primary, target=target, tls=self.connections.are_secure)
+        request = CatchUpRequest(repository=Repository(path=path), source=source)
+        metadata, others = self.call.for_copy(self.claim, path), replica.others
+        deadline = time.monotonic() + CATCH_UP_WITHIN + CATCH_UP_REST_WITHIN
 
         def catch_up(peer: Peer) -> bool:
-            channel = with_metadata(connections.to(peer.target).channel, metadata, CATCH_UP_WITHIN)
-            if _failure(peer, lambda: NodeStub(channel).CatchUp(request)):
-                return False
+            with self.connections.to(peer.target) as connection:
+                node = NodeStub(self.connections.task(connection.channel, self.call, metadata, deadline))
+                if self.connections.call(peer, connection, self.call, lambda: node.CatchUp(request)) is not Outcome.OK:
+                    return False
             others.versions[peer.storage] = version
-            others.silent.discard(peer.storage)
+            others.lagging.discard(peer.storage)
             return True
 
-        calls = [self._threads.submit(catch_up, peer) for peer in missing]
-        count = 0
+        calls = {self.threads.submit(catch_up, peer): peer.storage for peer in missing}
+        replica.waits_for_others = True
         try:
-            for call in as_completed(calls, CATCH_UP_WITHIN):
-                count += call.result()
-                if count == needed:
-                    wait(calls, CATCH_UP_REST_WITHIN)
-                    break
-        except FutureTimeoutError:
-            pass
-        return count
-
-    def apply(self, forward: Callable[[grpc.Channel], object], before: str, replica: Replica) -> list[str]:
-        """Forward the write to all at once. Returns the storages that have applied it."""
-        others, version = replica.others, replica.version
-        keys = {key: self._call.text(key) for key in ("quorate-path", "quorate-request-id")}
-        versions = {"quorate-after": before, "quorate-version": version}
-        metadata = self._claim.pairs() + encoded(keys | versions)
-
-        def apply(peer: Peer) -> bool:
-            connection = self._connections.to(peer.target)
-            failure = _failure(peer, lambda: forward(with_metadata(connection.channel, metadata, APPLY_WITHIN)))
-            if failure is grpc.StatusCode.DEADLINE_EXCEEDED:
-                others.silent.add(peer.storage)
-            else:
-                others.silent.discard(peer.storage)
-            connection.is_tried = False
-            if not failure:
-                others.versions[peer.storage] = version
-            return not failure
-
-        calls: dict[str, Future[bool]] = {}
-        for peer in self._peers:
-            if peer.storage not in others.silent:
-                calls[peer.storage] = self._threads.submit(apply, peer)
-            elif not (connection := self._connections.to(peer.target)).is_tried:
-                connection.is_tried = True
-                self._threads.submit(apply, peer)
-        wait(calls.values(), APPLY_WITHIN)
-        return [storage for storage, call in calls.items() if call.done() and call.result()]
-
-
-def _failure(peer: Peer, call: Callable[[], object]) -> grpc.StatusCode | None:
-    """Call another node. Returns why that failed; None if it succeeded."""
-    try:
-        call()
-        return None
-    except grpc.RpcError as error:
-        code = error.code() if isinstance(error, grpc.Call) else grpc.StatusCode.UNKNOWN
-        log.info("%s at %s: %s", peer.storage, peer.target, error.details() if isinstance(error, grpc.Call) else error)
-        return code
-    except Exception:
-        log.exception("the call to %s at %s failed", peer.storage, peer.target)
-        return grpc.StatusCode.INTERNAL
+            with suppress(FutureTimeoutError):
+                ended = as_completed(calls, CATCH_UP_WITHIN)
+                while needed > 0 and (call := next(ended, None)):
+                    needed -= call.result()
+                wait(calls, CATCH_UP_REST_WITHIN)
+        finally:
+            replica.waits_for_others = False
+        return [storage for call, storage in calls.items() if call.done() and call.result()]

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
-from threading import Lock
+from threading import BoundedSemaphore, Lock
 
 import grpc
 
@@ -15,10 +15,12 @@ from .metadata import Epoch
 from .refusal import unavailable
 from .store import Store
 
-# How long a call waits for those before it. Each takes less than two seconds, except for the service's function.
-LOCK_WITHIN = 5.0
+# How long a call waits for the write lock, and for the data lock.
+LOCK_WITHIN = 10.0
 # Maximum number of versions that are stored together.
 KEPT_AT_ONCE = 500
+# Maximum number of writes to one repository that queue while its replicas catch up. Each needs a thread.
+QUEUED_MAX = 64
 
 
 class Copy:
@@ -28,11 +30,12 @@ class Copy:
         self.epoch, self.began = epoch, time.monotonic()
         self.done: Future[None] = Future()
         self.source: grpc.Channel | None = None
-        self.is_cancelled = False
+        self.cancelled_because = ""
+        """Empty unless it was cancelled."""
 
-    def cancel(self) -> None:
+    def cancel(self, because: str = "a later epoch has begun") -> None:
         """End the calls to the source, and so the copy."""
-        self.is_cancelled = True
+        self.cancelled_because = because
         if self.source:
             self.source.close()
 
@@ -43,9 +46,17 @@ class Others:
     def __init__(self, epoch: Epoch) -> None:
         self.epoch = epoch
         self.versions: dict[str, str] = {}
-        """Of each storage that has applied a write, or has caught up. It is in step if it has the primary's version."""
-        self.silent: set[str] = set()
-        """Storages that let their last write time out. Writes do not wait for them."""
+        """Of each storage that has applied a write, or has caught up."""
+        self.lagging: set[str] = set()
+        """Storages whose last write was cancelled or timed out. Writes do not wait for them."""
+        self.unawaited: set[str] = set()
+        """Lagging storages to which a write is on its way. They get one at a time."""
+        self.catch_up_failed = float("-inf")
+        """When a write last waited in vain for replicas to catch up."""
+
+    def is_in_sync(self, storage: str, version: str) -> bool:
+        """Whether a write can count on this storage, if the primary has this version."""
+        return bool(version) and self.versions.get(storage) == version and storage not in self.lagging
 
 
 class Replica:
@@ -72,6 +83,20 @@ class Replica:
         """Changed with the write lock."""
         self.waits_for_others = False
         """Whether the first of the waiting writes waits for replicas that catch up."""
+        self._queued = BoundedSemaphore(QUEUED_MAX)
+
+    @contextmanager
+    def writing(self) -> Iterator[None]:
+        """Hold the write lock. Behind a catch-up only a few writes queue, or they would exhaust the thread pool."""
+        has_place = self._queued.acquire(blocking=False)
+        try:
+            if self.waits_for_others and not has_place:
+                raise unavailable("HELD", f"writes to repository {self.repository} wait until replicas have caught up")
+            with held(self.write_lock, "the writes before"):
+                yield
+        finally:
+            if has_place:
+                self._queued.release()
 
     def named_version(self) -> str:
         """The version. Data without one gets a new one."""
@@ -123,7 +148,7 @@ class Replicas:
         for replica in list(self._replicas.values()):
             with replica.data_lock:
                 if replica.copy:
-                    replica.copy.cancel()
+                    replica.copy.cancel("the node is stopping")
 
     def begin_change(self, replica: Replica) -> None:
         """Call it, with the data lock, before the data changes."""

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
 
 import grpc
 
+from .forwarding import Applied, Forward, Forwarding
 from .holds import Holds
 from .metadata import CallMetadata, Claim, Repository, invalid
 from .others import OtherReplicas
@@ -17,14 +20,21 @@ from .peers import Connections
 from .refusal import Refusal, precondition, unavailable
 from .replicas import Replica, Replicas, held, new_version
 from .store import Store
+from .streams import check_unbroken
 
 Reply = TypeVar("Reply")
 Apply = Callable[[Repository], Reply]
-Forward = Callable[[grpc.Channel], object]
 
 
 class AlreadyApplied(Exception):
     """This replica has the write already, from a copy. The primary needs no reply."""
+
+
+class Failed(Exception):
+    """The service's function has set an error status and returned, instead of ending the call with an exception."""
+
+    def __init__(self, reply: object) -> None:
+        self.reply = reply
 
 
 class Writes:
@@ -33,55 +43,98 @@ class Writes:
     def __init__(self, name: str, store: Store, holds: Holds, replicas: Replicas, connections: Connections) -> None:
         self._name, self._store, self._holds = name, store, holds
         self._replicas, self._connections = replicas, connections
-        # Clients' writes wait for other nodes, so they have threads of their own.
-        self.threads = ThreadPoolExecutor(32, "quorate-write")
-        # Enough for calls to seven replicas from each of those.
-        self._calls = ThreadPoolExecutor(256, "quorate-call")
+        # Enough for calls to seven replicas from each thread for writes, and for calls that go on without their write.
+        self._calls = ThreadPoolExecutor(2048, "quorate-call")
+        self._stopping = Event()
+
+    def stop(self) -> None:
+        """Let writes in progress wait for their replicas only for the grace."""
+        self._stopping.set()
 
     def close(self) -> None:
-        """Wait for the writes in progress."""
-        self.threads.shutdown()
+        """Wait for the calls to other nodes. No write may be in progress."""
         self._calls.shutdown()
 
     def write(self, context: grpc.ServicerContext, apply: Apply[Reply], forward: Forward) -> Reply:
         """Apply a write here and, on the primary, on the other replicas."""
+        check_unbroken(context)
         call = CallMetadata(context.invocation_metadata())
         claim = call.claim()
         repository = Repository(claim.repository, call.text("quorate-path"))
         replica = self._replicas.of(claim.repository)
-        if call.text("quorate-version"):
-            return self._write_on_replica(context, claim, call, replica, lambda: apply(repository))
-        if not call.text("quorate-copies") and call.text("quorate-primary-address"):
+        try:
+            if call.text("quorate-version"):
+                return self._write_on_replica(context, claim, call, replica, lambda: apply(repository))
+            others = self._other_replicas(context, claim, call)
+            return self._write_on_primary(context, others, replica, lambda: apply(repository), forward)
+        except Failed as failed:
+            return cast("Reply", failed.reply)
+
+    def reconcile(self, context: grpc.ServicerContext) -> None:
+        """Make the replicas equal to this node, with a write that changes nothing."""
+        call = CallMetadata(context.invocation_metadata())
+        claim = call.claim()
+        others, replica = self._other_replicas(context, claim, call), self._replicas.of(claim.repository)
+        with self._in_order(claim, replica):
+            caught_up = others.reconcile(replica)
+            self._store.check(claim)
+        self._name_applied(context, caught_up)
+
+    def _other_replicas(self, context: grpc.ServicerContext, claim: Claim, call: CallMetadata) -> OtherReplicas:
+        """The replicas of a write. Refuses the write unless this node may apply it as the primary."""
+        if call.kind() == "read" or (call.text("quorate-primary-address") and not call.text("quorate-copies")):
             # The router would not have the database acknowledge it, so it could be lost.
-            text = (
-                "the router takes this method for a read because of its name: add it to `writes` in the table `router`"
-            )
+            text = "the router takes this method for a read: add it to `writes` in the table `router`"
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, text)
         if claim.primary != self._name:
             text = f"{self._name} takes no writes to repository {claim.repository}: {claim.primary} is its primary"
             raise precondition("NOT_PRIMARY", text)
-        others = OtherReplicas(self._name, claim, call, self._connections, self._calls)
-        if replica.waits_for_others:
-            # Waiting, too, could use up the threads that other repositories need.
-            raise unavailable("HELD", f"writes to repository {claim.repository} wait until replicas have caught up")
-        with held(replica.write_lock, "the writes before"):
+        return OtherReplicas(claim, call, self._connections, self._calls)
+
+    @contextmanager
+    def _in_order(self, claim: Claim, replica: Replica) -> Iterator[None]:
+        """Hold the write lock, and check the call again, because it has waited."""
+        with replica.writing():
             self._store.check(claim)
-            self._holds.check(claim, is_write=True)
+            self._holds.check_running_write(claim)
+            if self._stopping.is_set():
+                raise unavailable("HELD", f"{self._name} is stopping")
+            yield
+
+    def _write_on_primary(
+        self,
+        context: grpc.ServicerContext,
+        others: OtherReplicas,
+        replica: Replica,
+        apply: Callable[[], Reply],
+        forward: Forward,
+    ) -> Reply:
+        claim = others.claim
+        try:
+            client = others.call.of_client() if others.peers else ()
+        except ValueError as error:
+            context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
+        with self._in_order(claim, replica):
             others.prepare(replica)
+            began = time.monotonic()
             with held(replica.data_lock, "the write before"):
                 self._store.check(claim)
                 replica.refuse_while_copying(claim.epoch)
-                before = replica.named_version()
-                reply = self._change(context, replica, new_version(), lambda: apply(repository))
+                write = Applied(replica.named_version(), new_version(), began)
+                reply = self._change(context, replica, write.version, apply)
             try:
                 self._store.check(claim)
             except Refusal as refusal:
                 refusal.had_effect = True
                 raise
-            applied = [self._name, *others.apply(forward, before, replica)]
-        trailers = context.trailing_metadata() or ()
-        context.set_trailing_metadata((*trailers, ("quorate-applied", ",".join(map(quote, applied)))))
+            forwarding = Forwarding(others, replica.others, write, forward, client)
+            applied = forwarding.run(context.time_remaining(), self._stopping)
+        self._name_applied(context, applied)
         return reply
+
+    def _name_applied(self, context: grpc.ServicerContext, replicas: list[str]) -> None:
+        applied = ",".join(map(quote, [self._name, *replicas]))
+        context.set_trailing_metadata((*(context.trailing_metadata() or ()), ("quorate-applied", applied)))
 
     def _write_on_replica(
         self,
@@ -113,14 +166,28 @@ class Writes:
     def _change(
         self, context: grpc.ServicerContext, replica: Replica, version: str, apply: Callable[[], Reply]
     ) -> Reply:
-        """Run the service's function, with the data lock. If it ends the call, the data has not changed."""
+        """Run the service's function, with the data lock. If it sets an error status, the data has not changed."""
         self._replicas.begin_change(replica)
+        status = _status(context)
         try:
             reply = apply()
-        except Exception:
+        except BaseException:
             # `context.abort` is a decision. After anything else the data may have changed.
-            if not cast("Any", context).code():
+            if _status(context) is status:
                 replica.version = ""
+            raise
+        if _status(context) not in (status, grpc.StatusCode.OK):
+            raise Failed(reply)
+        # The function may have read the request stream itself, and caught the error at its end.
+        try:
+            check_unbroken(context)
+        except Exception:
+            replica.version = ""
             raise
         replica.version, replica.changed = version, time.monotonic()
         return reply
+
+
+def _status(context: Any) -> object:
+    """The status code that the service has set; None if it has set none."""
+    return context.code()

@@ -29,6 +29,11 @@ class NodeStub(object):
                 request_serializer=quorate_dot_node_dot_v1_dot_node__pb2.VersionRequest.SerializeToString,
                 response_deserializer=quorate_dot_node_dot_v1_dot_node__pb2.VersionReply.FromString,
                 )
+        self.Reconcile = channel.unary_unary(
+                '/quorate.node.v1.Node/Reconcile',
+                request_serializer=quorate_dot_node_dot_v1_dot_node__pb2.ReconcileRequest.SerializeToString,
+                response_deserializer=quorate_dot_node_dot_v1_dot_node__pb2.ReconcileReply.FromString,
+                )
 
 
 class NodeServicer(object):
@@ -53,7 +58,7 @@ class NodeServicer(object):
 
     def Remove(self, request, context):
         """Removes this node's data of a repository. Succeeds if there is none. Keep the stored epoch: it refuses late writes of a
-        former primary, which would create the data again.
+        former primary, which would create the data again. Refuse with FAILED_PRECONDITION if this node is the primary of the epoch.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -62,6 +67,14 @@ class NodeServicer(object):
     def Version(self, request, context):
         """The version of this node's data of the repository in the metadata. Only node libraries call it: two replicas with the same version
         have the same data. nodes/README.md has the rules.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Reconcile(self, request, context):
+        """A write that changes nothing. The router sends it to the primary after a write that was not acknowledged, which some replicas may
+        have and others not. Make the replicas equal to this node, and name those that are in `quorate-applied`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -84,6 +97,11 @@ def add_NodeServicer_to_server(servicer, server):
                     servicer.Version,
                     request_deserializer=quorate_dot_node_dot_v1_dot_node__pb2.VersionRequest.FromString,
                     response_serializer=quorate_dot_node_dot_v1_dot_node__pb2.VersionReply.SerializeToString,
+            ),
+            'Reconcile': grpc.unary_unary_rpc_method_handler(
+                    servicer.Reconcile,
+                    request_deserializer=quorate_dot_node_dot_v1_dot_node__pb2.ReconcileRequest.FromString,
+                    response_serializer=quorate_dot_node_dot_v1_dot_node__pb2.ReconcileReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -143,5 +161,22 @@ class Node(object):
         return grpc.experimental.unary_unary(request, target, '/quorate.node.v1.Node/Version',
             quorate_dot_node_dot_v1_dot_node__pb2.VersionRequest.SerializeToString,
             quorate_dot_node_dot_v1_dot_node__pb2.VersionReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Reconcile(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/quorate.node.v1.Node/Reconcile',
+            quorate_dot_node_dot_v1_dot_node__pb2.ReconcileRequest.SerializeToString,
+            quorate_dot_node_dot_v1_dot_node__pb2.ReconcileReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

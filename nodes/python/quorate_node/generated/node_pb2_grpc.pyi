@@ -45,7 +45,7 @@ class NodeStub:
         node_pb2.RemoveReply,
     ]
     """Removes this node's data of a repository. Succeeds if there is none. Keep the stored epoch: it refuses late writes of a
-    former primary, which would create the data again.
+    former primary, which would create the data again. Refuse with FAILED_PRECONDITION if this node is the primary of the epoch.
     """
 
     Version: grpc.UnaryUnaryMultiCallable[
@@ -54,6 +54,14 @@ class NodeStub:
     ]
     """The version of this node's data of the repository in the metadata. Only node libraries call it: two replicas with the same version
     have the same data. nodes/README.md has the rules.
+    """
+
+    Reconcile: grpc.UnaryUnaryMultiCallable[
+        node_pb2.ReconcileRequest,
+        node_pb2.ReconcileReply,
+    ]
+    """A write that changes nothing. The router sends it to the primary after a write that was not acknowledged, which some replicas may
+    have and others not. Make the replicas equal to this node, and name those that are in `quorate-applied`.
     """
 
 class NodeAsyncStub:
@@ -79,7 +87,7 @@ class NodeAsyncStub:
         node_pb2.RemoveReply,
     ]
     """Removes this node's data of a repository. Succeeds if there is none. Keep the stored epoch: it refuses late writes of a
-    former primary, which would create the data again.
+    former primary, which would create the data again. Refuse with FAILED_PRECONDITION if this node is the primary of the epoch.
     """
 
     Version: grpc.aio.UnaryUnaryMultiCallable[
@@ -88,6 +96,14 @@ class NodeAsyncStub:
     ]
     """The version of this node's data of the repository in the metadata. Only node libraries call it: two replicas with the same version
     have the same data. nodes/README.md has the rules.
+    """
+
+    Reconcile: grpc.aio.UnaryUnaryMultiCallable[
+        node_pb2.ReconcileRequest,
+        node_pb2.ReconcileReply,
+    ]
+    """A write that changes nothing. The router sends it to the primary after a write that was not acknowledged, which some replicas may
+    have and others not. Make the replicas equal to this node, and name those that are in `quorate-applied`.
     """
 
 class NodeServicer(metaclass=abc.ABCMeta):
@@ -117,7 +133,7 @@ class NodeServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[node_pb2.RemoveReply, collections.abc.Awaitable[node_pb2.RemoveReply]]:
         """Removes this node's data of a repository. Succeeds if there is none. Keep the stored epoch: it refuses late writes of a
-        former primary, which would create the data again.
+        former primary, which would create the data again. Refuse with FAILED_PRECONDITION if this node is the primary of the epoch.
         """
 
     @abc.abstractmethod
@@ -128,6 +144,16 @@ class NodeServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[node_pb2.VersionReply, collections.abc.Awaitable[node_pb2.VersionReply]]:
         """The version of this node's data of the repository in the metadata. Only node libraries call it: two replicas with the same version
         have the same data. nodes/README.md has the rules.
+        """
+
+    @abc.abstractmethod
+    def Reconcile(
+        self,
+        request: node_pb2.ReconcileRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[node_pb2.ReconcileReply, collections.abc.Awaitable[node_pb2.ReconcileReply]]:
+        """A write that changes nothing. The router sends it to the primary after a write that was not acknowledged, which some replicas may
+        have and others not. Make the replicas equal to this node, and name those that are in `quorate-applied`.
         """
 
 def add_NodeServicer_to_server(servicer: NodeServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
