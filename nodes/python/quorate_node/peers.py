@@ -28,9 +28,9 @@ OPTIONS = (
     # Otherwise gRPC shares one connection among all channels to a node.
     ("grpc.use_local_subchannel_pool", 1),
 )
-# These set TCP_USER_TIMEOUT: a kept connection to an address that is gone ends after 3 s of unacknowledged data, also
+# These set TCP_USER_TIMEOUT: a kept connection to an address that is gone ends after 2 s of unacknowledged data, also
 # if the node responds to pings at its new one. Servers with default options would punish frequent HTTP/2 pings.
-KEPT_OPTIONS = (("grpc.keepalive_time_ms", 24 * 3600 * 1000), ("grpc.keepalive_timeout_ms", 3000))
+KEPT_OPTIONS = (("grpc.keepalive_time_ms", 24 * 3600 * 1000), ("grpc.keepalive_timeout_ms", 2000))
 # Connections that were not used for so long are closed: their nodes have moved.
 UNUSED_AFTER = 600.0
 # Pause between two pings, and before the first.
