@@ -18,7 +18,7 @@ FENCE = "/quorate.fence.v1.Fence/"
 NODE = "/quorate.node.v1.Node/"
 HEALTH = "/grpc.health.v1.Health/"
 
-Metadata = list[tuple[str, str]]
+Metadata = list[tuple[str, Any]]
 Result = TypeVar("Result")
 
 # A connection that has failed is tried again at once: a restarted server must not look slow.
@@ -53,6 +53,11 @@ def eventually(found: Callable[[], Result], what: str, within: float = 5, pause:
         check(time.monotonic() < until, f"not within {within} s: {what}")
         time.sleep(pause)
     return result
+
+
+def check_took(what: str, took: float, at_least: float, below: float) -> None:
+    """A busy machine makes nothing quicker, so lower bounds are tight. Upper ones must be generous."""
+    check(at_least - 0.02 <= took < below, f"{what}: expected {at_least} to {below} s, not {took:.2f} s")
 
 
 def encoded(text: str) -> str:
@@ -122,7 +127,7 @@ class Answer:
 
 
 def call(
-    channel: grpc.Channel, method: str, message: Message, metadata: Iterable[tuple[str, str]] = (), timeout: float = 10
+    channel: grpc.Channel, method: str, message: Message, metadata: Iterable[tuple[str, Any]] = (), timeout: float | None = 10
 ) -> Answer:
     """Makes a call and waits for its end. A single answer is read as a stream with one message: on the wire it is the same."""
     began = time.monotonic()

@@ -59,6 +59,13 @@ class Cluster:
         """Calls the function in a thread of its own."""
         return self._threads.submit(function)
 
+    def restart(self, *servers: Server, **environment: str) -> None:
+        """Restarts servers with these environment variables, until the case ends."""
+        for server in servers:
+            server.kill()
+            server.environment = environment
+        self.ready()
+
     def ready(self) -> None:
         """Starts the servers that do not run, and waits until all serve."""
         for server in self.servers:
@@ -71,6 +78,10 @@ class Cluster:
     def end_case(self) -> None:
         while self._peers:
             self._peers.pop().stop()
+        for server in self.servers:
+            if server.environment:
+                server.kill()
+                server.environment = {}
 
     def close(self) -> None:
         self.end_case()
@@ -89,6 +100,8 @@ class Repository:
         self.claim = cluster.claim(number, primary)
         # The identity of the primary's epoch store, if a case wants it to be compared.
         self.primary_log = ""
+        # Further metadata of all calls.
+        self.more: Metadata = []
 
     def elect(self, primary: Node) -> Claim:
         """Begins the next epoch with this primary. Returns the claim of the former one."""
@@ -104,6 +117,7 @@ class Repository:
             ("quorate-primary-address", encoded(address or self.primary.address)),
             ("quorate-request-id", uuid.uuid4().hex),
             *([("quorate-primary-log", encoded(self.primary_log))] if self.primary_log else []),
+            *self.more,
         ]
 
     def put(
@@ -115,18 +129,15 @@ class Repository:
         replicas: Iterable[Node] | None = None,
         copies: int = 2,
         claim: Claim | None = None,
-        timeout: float = 10,
+        timeout: float | None = 10,
         once: bool = False,
     ) -> Answer:
         """Writes a blob as a router does: at the primary, which forwards it to the other servers, or to `replicas`.
 
         Without `once` a write is repeated for a while if the node is not ready for it and says that it had no effect.
         """
-        at = at or next(server for server in self.cluster.servers if server.name == self.claim.primary)
-        others = [server for server in self.cluster.servers if server is not at] if replicas is None else replicas
-        listed = ",".join(f"{encoded(node.name)}={encoded(node.address)}" for node in others)
-        metadata = self.metadata(claim, at.address)
-        metadata += [("quorate-replicas", listed), ("quorate-copies", str(copies))]
+        at = at or self._primary_server()
+        metadata = self.write_metadata(at, replicas, copies, claim)
         until = time.monotonic() + REPEATED_FOR
         while True:
             answer = at.call(BLOBS + "Put", blobs_pb2.Blob(key=key, data=data), metadata, timeout)
@@ -134,6 +145,18 @@ class Repository:
             if once or not is_refused or time.monotonic() > until:
                 return answer
             time.sleep(0.02)
+
+    def _primary_server(self) -> Server:
+        return next(server for server in self.cluster.servers if server.name == self.claim.primary)
+
+    def write_metadata(self, at: Server, replicas: Iterable[Node] | None, copies: int, claim: Claim | None = None) -> Metadata:
+        others = [server for server in self.cluster.servers if server is not at] if replicas is None else replicas
+        listed = ",".join(f"{encoded(node.name)}={encoded(node.address)}" for node in others)
+        return [*self.metadata(claim, at.address), ("quorate-replicas", listed), ("quorate-copies", str(copies))]
+
+    def reconcile(self, *, at: Server | None = None, replicas: Iterable[Node] | None = None, copies: int = 2) -> Answer:
+        at = at or self._primary_server()
+        return at.call(NODE + "Reconcile", node_pb2.ReconcileRequest(), self.write_metadata(at, replicas, copies))
 
     def forward(self, key: str, data: bytes, *, at: Server, after: str, version: str, timeout: float = 10) -> Answer:
         """Writes a blob at a replica, as its primary does."""
@@ -165,8 +188,8 @@ class Repository:
     def announce(self, at: Server, claim: Claim | None = None) -> Answer:
         return at.call(FENCE + "Announce", fence_pb2.AnnounceRequest(), self.metadata(claim))
 
-    def hold(self, at: Server, for_ms: int = 0, writes_for_ms: int | None = None) -> Answer:
-        request = fence_pb2.HoldRequest(for_ms=for_ms, writes_for_ms=writes_for_ms)
+    def hold(self, at: Server, for_ms: int = 0, writes_for_ms: int | None = None, drain: bool = False) -> Answer:
+        request = fence_pb2.HoldRequest(for_ms=for_ms, writes_for_ms=writes_for_ms, drain=drain)
         return at.call(FENCE + "Hold", request, self.metadata())
 
     def contents(self, at: Server) -> dict[str, bytes]:

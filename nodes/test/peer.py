@@ -14,7 +14,7 @@ from urllib.parse import unquote
 import grpc
 
 from api.blobs_pb2 import Blob, GetRequest, PutReply
-from api.fence_pb2 import AnnounceReply
+from api.fence_pb2 import AnnounceReply, ReportReply
 from api.node_pb2 import CatchUpReply, VersionReply
 from api.standard_pb2 import Detail, ErrorInfo, Status
 from calls import BLOBS, FENCE, NODE, check
@@ -31,8 +31,15 @@ class Received:
     method: str
     request: bytes
     metadata: dict[str, str]
-    time_left: float | None
+    time_left: float
+    """Centuries if the call has no deadline."""
     at: float
+    pairs: list[tuple[str, str | bytes]]
+    """All metadata, as it was sent."""
+    connection: str
+
+    def values(self, key: str) -> list[str | bytes]:
+        return [value for each, value in self.pairs if each == key]
 
 
 class Peer:
@@ -44,6 +51,8 @@ class Peer:
         self.version: Callable[[], str] = lambda: "version-1"
         self.before: dict[str, Hook] = {}
         self.calls: list[Received] = []
+        # The number of hanging calls that were cancelled or have timed out.
+        self.abandoned = 0
         self._server: Any = None
         self.start()
 
@@ -51,7 +60,7 @@ class Peer:
         self._server = grpc.server(ThreadPoolExecutor(32), options=[("grpc.so_reuseport", 0)])
         methods: dict[str, dict[str, Callable[[bytes], Iterator[bytes]]]] = {
             BLOBS: {"Put": self._put, "Get": self._get, "List": self._list},
-            FENCE: {"Announce": self._announce},
+            FENCE: {"Announce": self._announce, "Report": self._report},
             NODE: {"CatchUp": self._catch_up, "Version": self._version},
         }
         for service, functions in methods.items():
@@ -69,12 +78,25 @@ class Peer:
         """Cuts all connections, as the death of the node does."""
         self._server.stop(0).wait()
 
+    def hang(self, *methods: str) -> None:
+        """Calls of these methods get no response."""
+
+        def until_cancelled(context: Any) -> None:
+            ended = threading.Event()
+            if context.add_callback(ended.set):
+                ended.wait(60)
+            self.abandoned += 1
+            context.abort(grpc.StatusCode.CANCELLED, "the caller is gone")
+
+        self.before |= dict.fromkeys(methods, until_cancelled)
+
     def received(self, method: str) -> list[Received]:
         return [call for call in self.calls if call.method == method]
 
     def _answer(self, name: str, function: Callable[[bytes], Iterator[bytes]], request: bytes, context: Any) -> Iterator[bytes]:
         metadata = {key: unquote(value) for key, value in context.invocation_metadata() if isinstance(value, str)}
-        self.calls.append(Received(name, request, metadata, context.time_remaining(), time.monotonic()))
+        pairs = [(key, value) for key, value in context.invocation_metadata()]
+        self.calls.append(Received(name, request, metadata, context.time_remaining(), time.monotonic(), pairs, context.peer()))
         if hook := self.before.get(name):
             hook(context)
         yield from function(request)
@@ -94,6 +116,9 @@ class Peer:
 
     def _announce(self, _: bytes) -> Iterator[bytes]:
         yield AnnounceReply().SerializeToString()
+
+    def _report(self, _: bytes) -> Iterator[bytes]:
+        yield ReportReply().SerializeToString()
 
     def _catch_up(self, _: bytes) -> Iterator[bytes]:
         yield CatchUpReply().SerializeToString()

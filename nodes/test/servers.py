@@ -37,6 +37,7 @@ class Process:
 
     def __init__(self, command: list[str], log: Path) -> None:
         self.command, self.log = command, log
+        self.environment: dict[str, str] = {}
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -46,10 +47,11 @@ class Process:
     def start(self) -> None:
         # Linux then kills it if the tests are killed themselves.
         guard = ["setpriv", "--pdeathsig", "KILL", "--"] if shutil.which("setpriv") else []
+        inherited = {name: value for name, value in os.environ.items() if name != "QUORATE_NODE_TOKEN"}
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [*guard, *self.command],
-                env={"GRPC_VERBOSITY": "ERROR", **os.environ},
+                env={"GRPC_VERBOSITY": "ERROR", **inherited, **self.environment},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -120,5 +122,5 @@ class Server(Process):
         self.start()
         self.wait()
 
-    def call(self, method: str, message: Message, metadata: Metadata | None = None, timeout: float = 10) -> Answer:
+    def call(self, method: str, message: Message, metadata: Metadata | None = None, timeout: float | None = 10) -> Answer:
         return call(self.channel, method, message, metadata or [], timeout)

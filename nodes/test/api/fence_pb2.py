@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x0b\x66\x65nce.proto\x12\x10quorate.fence.v1\"\x11\n\x0f\x41nnounceRequest\"4\n\rAnnounceReply\x12\r\n\x05\x65poch\x18\x01 \x01(\t\x12\x14\n\x0c\x61\x64option_due\x18\x02 \x01(\x08\"K\n\x0bHoldRequest\x12\x0e\n\x06\x66or_ms\x18\x01 \x01(\r\x12\x1a\n\rwrites_for_ms\x18\x02 \x01(\rH\x00\x88\x01\x01\x42\x10\n\x0e_writes_for_ms\" \n\tHoldReply\x12\x13\n\x0bwrites_held\x18\x01 \x01(\x08\"\x0f\n\rReportRequest\"\x82\x01\n\x0bReportReply\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x15\n\rhighest_epoch\x18\x02 \x01(\t\x12\x0b\n\x03log\x18\x03 \x01(\t\x12#\n\x16highest_epoch_at_start\x18\x04 \x01(\tH\x00\x88\x01\x01\x42\x19\n\x17_highest_epoch_at_start\"(\n\x12RecordWriteRequest\x12\x12\n\ngeneration\x18\x01 \x01(\x03\"\x12\n\x10RecordWriteReply\"P\n\x13ReportLatestRequest\x12\x14\n\x0c\x65pochs_below\x18\x01 \x01(\t\x12\x14\n\x0cwrites_below\x18\x02 \x01(\x04\x12\r\n\x05limit\x18\x03 \x01(\r\"u\n\x11ReportLatestReply\x12/\n\x06\x65pochs\x18\x01 \x03(\x0b\x32\x1f.quorate.fence.v1.AcceptedEpoch\x12/\n\x06writes\x18\x02 \x03(\x0b\x32\x1f.quorate.fence.v1.RecordedWrite\"C\n\rAcceptedEpoch\x12\x12\n\nrepository\x18\x01 \x01(\x03\x12\r\n\x05\x65poch\x18\x02 \x01(\t\x12\x0f\n\x07primary\x18\x03 \x01(\t\"V\n\rRecordedWrite\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x12\n\nrepository\x18\x02 \x01(\x03\x12\x12\n\ngeneration\x18\x03 \x01(\x03\x12\r\n\x05\x65poch\x18\x04 \x01(\t2\x9a\x03\n\x05\x46\x65nce\x12N\n\x08\x41nnounce\x12!.quorate.fence.v1.AnnounceRequest\x1a\x1f.quorate.fence.v1.AnnounceReply\x12\x42\n\x04Hold\x12\x1d.quorate.fence.v1.HoldRequest\x1a\x1b.quorate.fence.v1.HoldReply\x12H\n\x06Report\x12\x1f.quorate.fence.v1.ReportRequest\x1a\x1d.quorate.fence.v1.ReportReply\x12W\n\x0bRecordWrite\x12$.quorate.fence.v1.RecordWriteRequest\x1a\".quorate.fence.v1.RecordWriteReply\x12Z\n\x0cReportLatest\x12%.quorate.fence.v1.ReportLatestRequest\x1a#.quorate.fence.v1.ReportLatestReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x0b\x66\x65nce.proto\x12\x10quorate.fence.v1\"\x11\n\x0f\x41nnounceRequest\"4\n\rAnnounceReply\x12\r\n\x05\x65poch\x18\x01 \x01(\t\x12\x14\n\x0c\x61\x64option_due\x18\x02 \x01(\x08\"Z\n\x0bHoldRequest\x12\x0e\n\x06\x66or_ms\x18\x01 \x01(\r\x12\x1a\n\rwrites_for_ms\x18\x02 \x01(\rH\x00\x88\x01\x01\x12\r\n\x05\x64rain\x18\x03 \x01(\x08\x42\x10\n\x0e_writes_for_ms\"P\n\tHoldReply\x12\x13\n\x0bwrites_held\x18\x01 \x01(\x08\x12\x1b\n\x0ewrites_idle_ms\x18\x02 \x01(\rH\x00\x88\x01\x01\x42\x11\n\x0f_writes_idle_ms\"\x0f\n\rReportRequest\"\x98\x01\n\x0bReportReply\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x15\n\rhighest_epoch\x18\x02 \x01(\t\x12\x0b\n\x03log\x18\x03 \x01(\t\x12#\n\x16highest_epoch_at_start\x18\x04 \x01(\tH\x00\x88\x01\x01\x12\x14\n\x0c\x63hecks_token\x18\x05 \x01(\x08\x42\x19\n\x17_highest_epoch_at_start\"(\n\x12RecordWriteRequest\x12\x12\n\ngeneration\x18\x01 \x01(\x03\"\x12\n\x10RecordWriteReply\"P\n\x13ReportLatestRequest\x12\x14\n\x0c\x65pochs_below\x18\x01 \x01(\t\x12\x14\n\x0cwrites_below\x18\x02 \x01(\x04\x12\r\n\x05limit\x18\x03 \x01(\r\"u\n\x11ReportLatestReply\x12/\n\x06\x65pochs\x18\x01 \x03(\x0b\x32\x1f.quorate.fence.v1.AcceptedEpoch\x12/\n\x06writes\x18\x02 \x03(\x0b\x32\x1f.quorate.fence.v1.RecordedWrite\"C\n\rAcceptedEpoch\x12\x12\n\nrepository\x18\x01 \x01(\x03\x12\r\n\x05\x65poch\x18\x02 \x01(\t\x12\x0f\n\x07primary\x18\x03 \x01(\t\"V\n\rRecordedWrite\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x12\n\nrepository\x18\x02 \x01(\x03\x12\x12\n\ngeneration\x18\x03 \x01(\x03\x12\r\n\x05\x65poch\x18\x04 \x01(\t2\x9a\x03\n\x05\x46\x65nce\x12N\n\x08\x41nnounce\x12!.quorate.fence.v1.AnnounceRequest\x1a\x1f.quorate.fence.v1.AnnounceReply\x12\x42\n\x04Hold\x12\x1d.quorate.fence.v1.HoldRequest\x1a\x1b.quorate.fence.v1.HoldReply\x12H\n\x06Report\x12\x1f.quorate.fence.v1.ReportRequest\x1a\x1d.quorate.fence.v1.ReportReply\x12W\n\x0bRecordWrite\x12$.quorate.fence.v1.RecordWriteRequest\x1a\".quorate.fence.v1.RecordWriteReply\x12Z\n\x0cReportLatest\x12%.quorate.fence.v1.ReportLatestRequest\x1a#.quorate.fence.v1.ReportLatestReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,25 +36,25 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ANNOUNCEREPLY']._serialized_start=52
   _globals['_ANNOUNCEREPLY']._serialized_end=104
   _globals['_HOLDREQUEST']._serialized_start=106
-  _globals['_HOLDREQUEST']._serialized_end=181
-  _globals['_HOLDREPLY']._serialized_start=183
-  _globals['_HOLDREPLY']._serialized_end=215
-  _globals['_REPORTREQUEST']._serialized_start=217
-  _globals['_REPORTREQUEST']._serialized_end=232
-  _globals['_REPORTREPLY']._serialized_start=235
-  _globals['_REPORTREPLY']._serialized_end=365
-  _globals['_RECORDWRITEREQUEST']._serialized_start=367
-  _globals['_RECORDWRITEREQUEST']._serialized_end=407
-  _globals['_RECORDWRITEREPLY']._serialized_start=409
-  _globals['_RECORDWRITEREPLY']._serialized_end=427
-  _globals['_REPORTLATESTREQUEST']._serialized_start=429
-  _globals['_REPORTLATESTREQUEST']._serialized_end=509
-  _globals['_REPORTLATESTREPLY']._serialized_start=511
-  _globals['_REPORTLATESTREPLY']._serialized_end=628
-  _globals['_ACCEPTEDEPOCH']._serialized_start=630
-  _globals['_ACCEPTEDEPOCH']._serialized_end=697
-  _globals['_RECORDEDWRITE']._serialized_start=699
-  _globals['_RECORDEDWRITE']._serialized_end=785
-  _globals['_FENCE']._serialized_start=788
-  _globals['_FENCE']._serialized_end=1198
+  _globals['_HOLDREQUEST']._serialized_end=196
+  _globals['_HOLDREPLY']._serialized_start=198
+  _globals['_HOLDREPLY']._serialized_end=278
+  _globals['_REPORTREQUEST']._serialized_start=280
+  _globals['_REPORTREQUEST']._serialized_end=295
+  _globals['_REPORTREPLY']._serialized_start=298
+  _globals['_REPORTREPLY']._serialized_end=450
+  _globals['_RECORDWRITEREQUEST']._serialized_start=452
+  _globals['_RECORDWRITEREQUEST']._serialized_end=492
+  _globals['_RECORDWRITEREPLY']._serialized_start=494
+  _globals['_RECORDWRITEREPLY']._serialized_end=512
+  _globals['_REPORTLATESTREQUEST']._serialized_start=514
+  _globals['_REPORTLATESTREQUEST']._serialized_end=594
+  _globals['_REPORTLATESTREPLY']._serialized_start=596
+  _globals['_REPORTLATESTREPLY']._serialized_end=713
+  _globals['_ACCEPTEDEPOCH']._serialized_start=715
+  _globals['_ACCEPTEDEPOCH']._serialized_end=782
+  _globals['_RECORDEDWRITE']._serialized_start=784
+  _globals['_RECORDEDWRITE']._serialized_end=870
+  _globals['_FENCE']._serialized_start=873
+  _globals['_FENCE']._serialized_end=1283
 # @@protoc_insertion_point(module_scope)

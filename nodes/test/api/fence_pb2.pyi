@@ -19,34 +19,40 @@ class AnnounceReply(_message.Message):
     def __init__(self, epoch: _Optional[str] = ..., adoption_due: _Optional[bool] = ...) -> None: ...
 
 class HoldRequest(_message.Message):
-    __slots__ = ("for_ms", "writes_for_ms")
+    __slots__ = ("for_ms", "writes_for_ms", "drain")
     FOR_MS_FIELD_NUMBER: _ClassVar[int]
     WRITES_FOR_MS_FIELD_NUMBER: _ClassVar[int]
+    DRAIN_FIELD_NUMBER: _ClassVar[int]
     for_ms: int
     writes_for_ms: int
-    def __init__(self, for_ms: _Optional[int] = ..., writes_for_ms: _Optional[int] = ...) -> None: ...
+    drain: bool
+    def __init__(self, for_ms: _Optional[int] = ..., writes_for_ms: _Optional[int] = ..., drain: _Optional[bool] = ...) -> None: ...
 
 class HoldReply(_message.Message):
-    __slots__ = ("writes_held",)
+    __slots__ = ("writes_held", "writes_idle_ms")
     WRITES_HELD_FIELD_NUMBER: _ClassVar[int]
+    WRITES_IDLE_MS_FIELD_NUMBER: _ClassVar[int]
     writes_held: bool
-    def __init__(self, writes_held: _Optional[bool] = ...) -> None: ...
+    writes_idle_ms: int
+    def __init__(self, writes_held: _Optional[bool] = ..., writes_idle_ms: _Optional[int] = ...) -> None: ...
 
 class ReportRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class ReportReply(_message.Message):
-    __slots__ = ("cluster", "highest_epoch", "log", "highest_epoch_at_start")
+    __slots__ = ("cluster", "highest_epoch", "log", "highest_epoch_at_start", "checks_token")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     HIGHEST_EPOCH_FIELD_NUMBER: _ClassVar[int]
     LOG_FIELD_NUMBER: _ClassVar[int]
     HIGHEST_EPOCH_AT_START_FIELD_NUMBER: _ClassVar[int]
+    CHECKS_TOKEN_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     highest_epoch: str
     log: str
     highest_epoch_at_start: str
-    def __init__(self, cluster: _Optional[str] = ..., highest_epoch: _Optional[str] = ..., log: _Optional[str] = ..., highest_epoch_at_start: _Optional[str] = ...) -> None: ...
+    checks_token: bool
+    def __init__(self, cluster: _Optional[str] = ..., highest_epoch: _Optional[str] = ..., log: _Optional[str] = ..., highest_epoch_at_start: _Optional[str] = ..., checks_token: _Optional[bool] = ...) -> None: ...
 
 class RecordWriteRequest(_message.Message):
     __slots__ = ("generation",)

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\nnode.proto\x12\x0fquorate.node.v1\"I\n\nRepository\x12\x17\n\x0fvirtual_storage\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x14\n\x0creplica_path\x18\x03 \x01(\t\"6\n\x06Source\x12\x0f\n\x07storage\x18\x01 \x01(\t\x12\x0e\n\x06target\x18\x02 \x01(\t\x12\x0b\n\x03tls\x18\x03 \x01(\x08\"~\n\x0e\x43\x61tchUpRequest\x12/\n\nrepository\x18\x01 \x01(\x0b\x32\x1b.quorate.node.v1.Repository\x12\'\n\x06source\x18\x02 \x01(\x0b\x32\x17.quorate.node.v1.Source\x12\x12\n\ngeneration\x18\x03 \x01(\x03\"\x0e\n\x0c\x43\x61tchUpReply\"@\n\rRemoveRequest\x12/\n\nrepository\x18\x01 \x01(\x0b\x32\x1b.quorate.node.v1.Repository\"\r\n\x0bRemoveReply\"\x10\n\x0eVersionRequest\"\x1f\n\x0cVersionReply\x12\x0f\n\x07version\x18\x01 \x01(\t2\xe4\x01\n\x04Node\x12I\n\x07\x43\x61tchUp\x12\x1f.quorate.node.v1.CatchUpRequest\x1a\x1d.quorate.node.v1.CatchUpReply\x12\x46\n\x06Remove\x12\x1e.quorate.node.v1.RemoveRequest\x1a\x1c.quorate.node.v1.RemoveReply\x12I\n\x07Version\x12\x1f.quorate.node.v1.VersionRequest\x1a\x1d.quorate.node.v1.VersionReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\nnode.proto\x12\x0fquorate.node.v1\"I\n\nRepository\x12\x17\n\x0fvirtual_storage\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x14\n\x0creplica_path\x18\x03 \x01(\t\"6\n\x06Source\x12\x0f\n\x07storage\x18\x01 \x01(\t\x12\x0e\n\x06target\x18\x02 \x01(\t\x12\x0b\n\x03tls\x18\x03 \x01(\x08\"~\n\x0e\x43\x61tchUpRequest\x12/\n\nrepository\x18\x01 \x01(\x0b\x32\x1b.quorate.node.v1.Repository\x12\'\n\x06source\x18\x02 \x01(\x0b\x32\x17.quorate.node.v1.Source\x12\x12\n\ngeneration\x18\x03 \x01(\x03\"\x0e\n\x0c\x43\x61tchUpReply\"@\n\rRemoveRequest\x12/\n\nrepository\x18\x01 \x01(\x0b\x32\x1b.quorate.node.v1.Repository\"\r\n\x0bRemoveReply\"\x10\n\x0eVersionRequest\"\x1f\n\x0cVersionReply\x12\x0f\n\x07version\x18\x01 \x01(\t\"\x12\n\x10ReconcileRequest\"\x10\n\x0eReconcileReply2\xb5\x02\n\x04Node\x12I\n\x07\x43\x61tchUp\x12\x1f.quorate.node.v1.CatchUpRequest\x1a\x1d.quorate.node.v1.CatchUpReply\x12\x46\n\x06Remove\x12\x1e.quorate.node.v1.RemoveRequest\x1a\x1c.quorate.node.v1.RemoveReply\x12I\n\x07Version\x12\x1f.quorate.node.v1.VersionRequest\x1a\x1d.quorate.node.v1.VersionReply\x12O\n\tReconcile\x12!.quorate.node.v1.ReconcileRequest\x1a\x1f.quorate.node.v1.ReconcileReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -47,6 +47,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_VERSIONREQUEST']._serialized_end=403
   _globals['_VERSIONREPLY']._serialized_start=405
   _globals['_VERSIONREPLY']._serialized_end=436
-  _globals['_NODE']._serialized_start=439
-  _globals['_NODE']._serialized_end=667
+  _globals['_RECONCILEREQUEST']._serialized_start=438
+  _globals['_RECONCILEREQUEST']._serialized_end=456
+  _globals['_RECONCILEREPLY']._serialized_start=458
+  _globals['_RECONCILEREPLY']._serialized_end=474
+  _globals['_NODE']._serialized_start=477
+  _globals['_NODE']._serialized_end=786
 # @@protoc_insertion_point(module_scope)

@@ -58,3 +58,11 @@ class VersionReply(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     version: str
     def __init__(self, version: _Optional[str] = ...) -> None: ...
+
+class ReconcileRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ReconcileReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...

@@ -60,6 +60,14 @@ def a_primary_is_not_copied_over(cluster: Cluster) -> None:
     check_equal("g1", repository.contents(cluster.g1), {"a": b"1"})
 
 
+def the_data_of_a_primary_is_not_removed(cluster: Cluster) -> None:
+    repository = cluster.repository()
+    repository.put("a", b"1", copies=1).ok()
+    refused = repository.remove(cluster.g1)
+    check(refused.code is grpc.StatusCode.FAILED_PRECONDITION, f"expected FAILED_PRECONDITION: {refused}")
+    check_equal("g1", repository.contents(cluster.g1), {"a": b"1"})
+
+
 def a_copy_is_repeated_while_its_source_is_written_to(cluster: Cluster) -> None:
     source = cluster.peer("source")
     repository = cluster.repository(source)

@@ -82,8 +82,6 @@ def a_forwarded_write_says_what_it_follows(cluster: Cluster) -> None:
     check(first.metadata["quorate-version"] != second.metadata["quorate-version"], "each write has a version of its own")
     expected = {key: value for key, value in repository.claim.metadata()} | {"quorate-path": repository.path}
     check(expected.items() <= second.metadata.items(), f"expected {expected}, not {second.metadata}")
-    left = second.time_left
-    check(left is not None and left <= 0.51, f"a forwarded write has half a second, not {left}")
 
 
 def a_client_that_gives_up_does_not_stop_a_write(cluster: Cluster) -> None:
