@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 from urllib.parse import quote
 
 import grpc
@@ -18,7 +18,14 @@ from quorate_node.generated.node_pb2_grpc import NodeStub
 from quorate_node.generated.status_pb2 import ErrorInfo, Status
 from quorate_node.metadata import Claim, Epoch, Pairs
 
-Reply = TypeVar("Reply")
+LARGE_MESSAGES = [("grpc.max_receive_message_length", -1)]
+
+
+class Extended(Blobs):
+    """The example, with further methods."""
+
+    def add_to(self, server: grpc.Server) -> None:
+        raise NotImplementedError
 
 
 class Server:
@@ -26,12 +33,14 @@ class Server:
 
     def __init__(self, name: str, folder: Path, create: Callable[[str, Path], Blobs] = Blobs) -> None:
         self.name, self.blobs = name, create(name, folder / name)
-        self._server = grpc.server(ThreadPoolExecutor(2), interceptors=[self.blobs.node])
+        self._server = grpc.server(ThreadPoolExecutor(2), interceptors=[self.blobs.node], options=LARGE_MESSAGES)
+        if isinstance(self.blobs, Extended):
+            self.blobs.add_to(self._server)
         self.blobs.node.add_to_server(self._server)
         add_BlobsServicer_to_server(self.blobs, self._server)
         self.address = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
         self._server.start()
-        self.channel = grpc.insecure_channel(self.address)
+        self.channel = grpc.insecure_channel(self.address, LARGE_MESSAGES)
 
     def stop(self) -> None:
         self.channel.close()
@@ -52,6 +61,17 @@ class Server:
     def catch_up(self, claim: Claim, source: Server, timeout: float = 10) -> None:
         request = CatchUpRequest(source=Source(storage=source.name, target=source.address))
         NodeStub(self.channel).CatchUp(request, metadata=claim.pairs(), timeout=timeout)
+
+
+Start = Callable[..., Server]
+
+
+def eventually(condition: Callable[[], object]) -> None:
+    """Wait until a condition holds."""
+    until = time.monotonic() + 20
+    while not condition():
+        assert time.monotonic() < until, "the condition did not hold in time"
+        time.sleep(0.005)
 
 
 def claim(number: int, primary: str, repository: int = 7) -> Claim:

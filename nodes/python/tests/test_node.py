@@ -12,24 +12,9 @@ import grpc
 import pytest
 from blobs import Blobs
 from blobs_pb2 import Blob, PutReply
-from cluster import Server, claim, refusal, to
+from cluster import Server, Start, claim, refusal, to
 
 from quorate_node import Repository
-
-Start = Callable[..., Server]
-
-
-@pytest.fixture
-def start(tmp_path: Path) -> Iterator[Start]:
-    servers: list[Server] = []
-
-    def start(name: str, create: Callable[[str, Path], Blobs] = Blobs) -> Server:
-        servers.append(Server(name, tmp_path, create))
-        return servers[-1]
-
-    yield start
-    for server in servers:
-        server.stop()
 
 
 class Scripted(Blobs):

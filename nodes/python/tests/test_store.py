@@ -7,12 +7,14 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cluster import claim
 
 from quorate_node import Refusal
 from quorate_node.metadata import Epoch
+from quorate_node.refusal import unavailable
 from quorate_node.store import Store
 
 
@@ -87,6 +89,24 @@ def test_records_are_listed_latest_first(path: Path) -> None:
     assert [(record.repository, record.generation) for record in latest.writes] == [(1, 40), (3, 30)]
     rest = store.latest(Epoch.parse(latest.epochs[-1].epoch), latest.writes[-1].number, 2)
     assert [record.repository for record in rest.epochs] == [record.repository for record in rest.writes] == [2]
+    store.close()
+
+
+def test_a_version_whose_write_was_reported_as_failed_is_forgotten(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = Store("g1", path)
+    result = store._result
+
+    def fail_after_commit(done: Any) -> None:
+        result(done)
+        raise unavailable("HELD", "fsync failed")
+
+    with monkeypatch.context() as failing, pytest.raises(Refusal):
+        failing.setattr(store, "_result", fail_after_commit)
+        store.keep_versions({7: "version-1"})
+    store.forget_version(7)
+    store.close()
+    store = Store("g1", path)
+    assert store.versions == {}
     store.close()
 
 
