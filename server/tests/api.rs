@@ -4,6 +4,8 @@
 mod answers;
 #[path = "api/copies.rs"]
 mod copies;
+#[path = "api/import.rs"]
+mod import;
 #[path = "api/operations.rs"]
 mod operations;
 #[path = "api/removals.rs"]
@@ -22,7 +24,7 @@ use quorate::{
         health::evidence::{Evidence, Hard},
         settings::Profile,
     },
-    store::{NewRepository, StoreOp, memory::MemoryStore},
+    store::{NewRepository, Store, StoreOp, memory::MemoryStore},
     telemetry::{
         Meter,
         prometheus::{Prometheus, Registry},
@@ -44,19 +46,25 @@ struct World {
 
 impl World {
     async fn new() -> World {
-        let (store, transport) = (Arc::new(MemoryStore::default()), ScriptedTransport::default());
+        let store = Arc::new(MemoryStore::default());
+        World { store: store.clone(), ..World::on(store, "s1").await }
+    }
+
+    /// A supervisor with this name on a store that the test keeps for itself.
+    async fn on(store: Arc<dyn Store>, name: &str) -> World {
+        let transport = ScriptedTransport::default();
         let mut config = Config::new(Profile::Lan, "sqlite:unused");
-        config.name = Some("s1".parse().unwrap());
+        config.name = Some(name.parse().unwrap());
         config.heartbeat = Duration::from_millis(200);
         let nodes = ["g1", "g2", "g3"].map(|name| NodeConfig::new(name.parse().unwrap(), format!("tcp://{name}:1")));
         let cluster = VirtualStorageConfig::new("v".parse().unwrap());
         config.virtual_storages = vec![VirtualStorageConfig { nodes: nodes.into(), ..cluster }];
         let mut registry = Registry::default();
         let meter = Meter::new(Prometheus::register(&mut registry));
-        let ports = Ports::new(store.clone(), transport.clone()).metered(meter);
+        let ports = Ports::new(store, transport.clone()).metered(meter);
         let supervisor = Supervisor::assemble(config, ports).await.unwrap();
         let api = Api::new(supervisor.clone()).unwrap().with_metrics(Arc::new(registry));
-        World { store, transport, supervisor, api }
+        World { store: Arc::default(), transport, supervisor, api }
     }
 
     async fn create(&self, path: &str) -> i64 {

@@ -8,6 +8,8 @@ mod daily;
 mod drills;
 #[path = "program/exit_codes.rs"]
 mod exit_codes;
+#[path = "program/import.rs"]
+mod import;
 #[path = "../../tests/support/postgres.rs"]
 mod postgres;
 #[path = "program/process.rs"]

@@ -73,8 +73,8 @@ pub trait OperationStore: Send + Sync {
         let _ = within;
         Box::pin(ready(Ok(Vec::new())))
     }
-    /// Creates up to 1,000 repositories of one virtual storage in one transaction. No path is in the list twice, and ids and
-    /// paths on disk are given by the store. Returns what became of each. `None` (default): create each alone.
+    /// Creates up to 1,000 repositories of one virtual storage in one transaction. No path is in the list twice, and ids
+    /// are given by the store. Returns what became of each. `None` (default): create each alone.
     fn repositories_add<'a>(
         &'a self,
         virtual_storage: &'a VirtualStorage,

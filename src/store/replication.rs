@@ -44,6 +44,12 @@ pub trait ReplicationStore: Send + Sync {
     ) -> Answer<'a, bool>;
     /// Counts queued replicas by their node, including those being worked on.
     fn replications_count(&self) -> Answer<'_, BTreeMap<NodeId, u64>>;
+    /// Reports a change of this repository's replicas in the change feed, so that all supervisors scan it and look at the queue.
+    /// Default: reports nothing, and they look at their next scan.
+    fn replications_announce(&self, repository: RepositoryId) -> Answer<'_, ()> {
+        let _ = repository;
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
 
 /// Number of a queued replica.

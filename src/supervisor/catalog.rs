@@ -154,8 +154,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Creates up to 1,000 repositories of one virtual storage, each like [`Supervisor::repository_create`], in one
-    /// transaction. Repositories whose path exists stay as they are, so an interrupted import can be repeated. Ids and paths on
-    /// disk are chosen by the database. Errors: those of `repository_create`.
+    /// transaction. Repositories whose path exists stay as they are, so an interrupted import can be repeated. Ids are
+    /// chosen by the database. Errors: those of `repository_create`.
     pub async fn repositories_add(
         &self,
         virtual_storage: &VirtualStorage,
@@ -200,6 +200,12 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 }
             }
         };
-        self.change(add).await
+        let added = self.change(add).await?;
+        let created = added.iter().zip(&new).filter_map(|(added, new)| match added {
+            AddedRepository::Created { repository, .. } => Some((*repository, new)),
+            AddedRepository::Known { .. } => None,
+        });
+        self.queue_missing_replicas(virtual_storage, created.collect()).await;
+        Ok(added)
     }
 }

@@ -15,6 +15,7 @@ mod inspection;
 mod lookups;
 mod maintenance;
 mod moves;
+mod new_replicas;
 mod node_list;
 mod open;
 mod reload;

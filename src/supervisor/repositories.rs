@@ -31,7 +31,8 @@ const NEW_ERA: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Creates a repository at generation 0. If `new` has no assignments and the virtual storage has a
     /// `default_replication_factor`, that many storages are assigned: the primary, then storages with an initial
-    /// replica, then random ones. Errors: [`Error::VirtualStorageNotFound`], [`Error::Refused`] with `PathTaken` or
+    /// replica, then random ones. Assigned storages without a replica are queued for a copy.
+    /// Errors: [`Error::VirtualStorageNotFound`], [`Error::Refused`] with `PathTaken` or
     /// `IdTaken`, [`Error::StoreUnavailable`].
     pub async fn repository_create(&self, new: &NewRepository) -> Result<Created, Error> {
         let config = self.config();
@@ -43,16 +44,18 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             self.ensure_database_current()?;
         }
         let factor = cluster.default_replication_factor;
-        if factor == 0 || !new.assignments.is_empty() {
-            return self.change(|| self.inner.store.repository_create(new)).await;
+        let mut new = new.clone();
+        if factor > 0 && new.assignments.is_empty() {
+            let configured: BTreeSet<Storage> = cluster.nodes.iter().map(|node| node.storage.clone()).collect();
+            let existing = new.replicas.iter().filter(|storage| configured.contains(*storage)).cloned().collect();
+            let zones = self.labels().zones_of(&new.virtual_storage);
+            let assigned =
+                assignment::plan_over_zones(factor, &configured, &existing, new.primary.as_ref(), &zones, random())?;
+            new.assignments = assigned.into_iter().collect();
         }
-        let configured: BTreeSet<Storage> = cluster.nodes.iter().map(|node| node.storage.clone()).collect();
-        let existing = new.replicas.iter().filter(|storage| configured.contains(*storage)).cloned().collect();
-        let zones = self.labels().zones_of(&new.virtual_storage);
-        let assigned =
-            assignment::plan_over_zones(factor, &configured, &existing, new.primary.as_ref(), &zones, random())?;
-        let new = NewRepository { assignments: assigned.into_iter().collect(), ..new.clone() };
-        self.change(|| self.inner.store.repository_create(&new)).await
+        let created = self.change(|| self.inner.store.repository_create(&new)).await?;
+        self.queue_missing_replicas(&new.virtual_storage, vec![(created.repository, &new)]).await;
+        Ok(created)
     }
 
     /// The data on which an election of this repository would be based. Errors: [`Error::RepositoryNotFound`],

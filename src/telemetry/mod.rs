@@ -21,7 +21,7 @@ mod store;
 
 pub(crate) use recorder::ProbeRecorder;
 pub use recorder::{Meter, Recorder};
-pub(crate) use replication::{CatchingUp, replication_query_failed};
+pub(crate) use replication::{CatchingUp, new_replicas_not_queued, replication_query_failed};
 pub(crate) use store::MeteredStore;
 
 use crate::{

@@ -69,3 +69,8 @@ impl CatchingUp {
 pub(crate) fn replication_query_failed(error: &str) {
     warn!(error, "a database query of replication failed; it is retried");
 }
+
+/// Logs that the missing replicas of new repositories wait for the next full scan.
+pub(crate) fn new_replicas_not_queued(error: &str) {
+    warn!(error, "the missing replicas of new repositories could not be queued; the next full scan finds them");
+}

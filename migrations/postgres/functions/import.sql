@@ -1,8 +1,8 @@
 -- Many repositories at once.
 
--- Each entry is an array of path, primary, replicas and assigned storages; no path is in it twice. For each entry the answer has an array
--- of id, whether it is new, epoch, and for known ones the recorded replicas. Triggers are off: no supervisor caches a repository that did
--- not exist.
+-- Each entry is an array of path, primary, replicas, assigned storages and, if it differs, the path on disk; no path is in it twice. For
+-- each entry the answer has an array of id, whether it is new, epoch, and for known ones the recorded replicas. Triggers are off: no
+-- supervisor caches a repository that did not exist.
 CREATE OR REPLACE FUNCTION quorate_repositories_add(storage_of text, entries json) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
     added bigint[];
@@ -13,8 +13,9 @@ BEGIN
     PERFORM set_config('quorate.quiet', 'on', true);
     WITH made AS (
         INSERT INTO repositories (virtual_storage, relative_path, replica_path, generation, "primary", primary_epoch)
-        SELECT storage_of, path, path, 0, leader, CASE WHEN leader IS NOT NULL THEN quorate_next_epoch() END
-        FROM (SELECT entry ->> 0 AS path, entry ->> 1 AS leader FROM json_array_elements(entries) AS entry ORDER BY 1) wanted
+        SELECT storage_of, path, coalesce(on_disk, path), 0, leader, CASE WHEN leader IS NOT NULL THEN quorate_next_epoch() END
+        FROM (SELECT entry ->> 0 AS path, entry ->> 1 AS leader, entry ->> 4 AS on_disk
+              FROM json_array_elements(entries) AS entry ORDER BY 1) wanted
         ON CONFLICT DO NOTHING RETURNING repository_id, "primary", primary_epoch
     ), history AS (
         INSERT INTO primary_changes (epoch, repository_id, previous, current)

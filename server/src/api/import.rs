@@ -3,14 +3,14 @@
 use super::{Api, Refusal, body::Received, target};
 use crate::{
     access::Role,
-    model::{Import, ImportReport, NewRepository, RefusedRepository, Source, Verdict},
-    operations::{OperationReport, Stored, check_texts, parsed},
+    model::{FullImport, FullNewRepository, ImportReport, RefusedRepository, Source, Verdict},
+    operations::{OperationReport, Stored, check_texts, is_recorded_from, parsed},
     words::count,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use quorate::{
     Supervisor,
-    rules::ids::{Storage, VirtualStorage},
+    rules::ids::{RelativePath, Storage, VirtualStorage},
     store::{self, AddedRepository, NewOperation},
 };
 use std::{
@@ -27,7 +27,7 @@ pub(super) const REQUEST_MAX: usize = 8 * 1_024 * 1_024;
 pub(super) async fn import<C: Clone + Send + Sync + 'static>(
     api: web::Data<Api<C>>,
     request: HttpRequest,
-    Received(wanted): Received<Import>,
+    Received(wanted): Received<FullImport>,
 ) -> Result<HttpResponse, Refusal> {
     let caller = api.admit(&request, Role::Application)?;
     check_texts(&wanted.reason, wanted.reason.as_deref()).map_err(Refusal::invalid)?;
@@ -44,34 +44,34 @@ pub(super) async fn import<C: Clone + Send + Sync + 'static>(
     Ok(api.answer(Source::Database, Duration::ZERO, report))
 }
 
-/// The nodes that can be primary now, with their ranks.
-type Candidates = BTreeMap<Storage, (i32, bool)>;
+/// The nodes that an operator lets be primary, with their ranks: whether they are healthy, their priority, whether they are near.
+type Candidates = BTreeMap<Storage, (bool, i32, bool)>;
 
 async fn candidates<C: Clone + Send + Sync + 'static>(api: &Api<C>, of: &VirtualStorage) -> Candidates {
     let Some(state) = api.observer.recent().await else { return Candidates::new() };
     let near = api.supervisor.labels().preferred(of);
-    let able = state.built.data.overview.nodes.iter().filter(|node| {
-        let is_free = !node.draining && node.penalty_ms == 0 && node.priority > 0;
-        node.virtual_storage == of.as_str() && node.verdict == Verdict::Healthy && is_free
-    });
-    let ranked = able.filter_map(|node| {
+    let nodes = state.built.data.overview.nodes.iter();
+    let allowed = nodes.filter(|node| node.virtual_storage == of.as_str() && !node.draining && node.priority > 0);
+    let ranked = allowed.filter_map(|node| {
         let storage: Storage = node.storage.parse().ok()?;
         let is_near = near.contains(&storage);
-        Some((storage, (node.priority, is_near)))
+        Some((storage, (node.verdict == Verdict::Healthy && node.penalty_ms == 0, node.priority, is_near)))
     });
     ranked.collect()
 }
 
-/// One of the best candidates. So a repository has a primary, and its other replicas can be copied, before its first lookup.
-fn chosen(candidates: &Candidates, replicas: &[Storage], turn: usize) -> Option<Storage> {
-    let best = replicas.iter().filter_map(|storage| candidates.get(storage)).max()?;
+/// One of the best candidates. So a repository has a primary, and its other replicas can be copied, before its first lookup. For that
+/// purpose an unhealthy one is better than none: the copies begin when it returns.
+fn chosen(candidates: &Candidates, replicas: &[Storage], needs_copies: bool, turn: usize) -> Option<Storage> {
+    let best = replicas.iter().filter_map(|storage| candidates.get(storage)).max();
+    let best = best.filter(|(is_healthy, ..)| *is_healthy || needs_copies)?;
     let equals: Vec<&Storage> = replicas.iter().filter(|storage| candidates.get(*storage) == Some(best)).collect();
     equals.get(turn.checked_rem(equals.len())?).copied().cloned()
 }
 
 /// Checks what can be known without the database.
 fn checked(
-    one: &NewRepository,
+    one: &FullNewRepository,
     of: &VirtualStorage,
     nodes: &BTreeSet<Storage>,
 ) -> Result<store::NewRepository, Refusal> {
@@ -80,22 +80,25 @@ fn checked(
         known.ok_or_else(|| Refusal::missing(format!("node {name:?} does not exist")))
     };
     let mut replicas = one.replicas.iter().map(storage).collect::<Result<BTreeSet<Storage>, _>>()?;
-    if replicas.is_empty() {
-        replicas.clone_from(nodes);
-    }
     let primary = one.primary.as_ref().map(storage).transpose()?;
+    if replicas.is_empty() {
+        // Nothing says that other nodes than the primary have its data.
+        replicas = primary.clone().map_or_else(|| nodes.clone(), |primary| [primary].into());
+    }
     if let Some(primary) = primary.as_ref().filter(|primary| !replicas.contains(*primary)) {
         return Err(Refusal::invalid(format!("primary {primary} is not among the replicas")));
     }
     let mut new = store::NewRepository::new(of.clone(), parsed("path", &one.path)?, replicas.into_iter().collect());
     new.primary = primary;
+    let on_disk = one.replica_path.as_deref().map(|path| parsed::<RelativePath>("replica_path", path)).transpose()?;
+    new.replica_path = on_disk.map(String::from);
     Ok(new)
 }
 
 async fn add<C: Clone + Send + Sync + 'static>(
     supervisor: Supervisor<C>,
     of: VirtualStorage,
-    wanted: Vec<NewRepository>,
+    wanted: Vec<FullNewRepository>,
     candidates: Candidates,
     actor: String,
     reason: String,
@@ -107,32 +110,40 @@ async fn add<C: Clone + Send + Sync + 'static>(
     // Any number, so that single repositories are spread, too.
     let first = usize::from(uuid::Uuid::new_v4().as_bytes()[0]);
     // By path, so that each is asked for once.
-    let mut new = BTreeMap::new();
+    let mut by_path = BTreeMap::<_, Vec<_>>::new();
     for (index, one) in wanted.iter().enumerate() {
         match checked(one, &of, &here) {
-            Ok(checked) if new.contains_key(&checked.relative_path) => {
-                report.refused.push(RefusedRepository::new(index, "this path is in the request twice".to_owned()));
-            }
-            Ok(mut checked) => {
-                let turn = first.wrapping_add(index);
-                checked.primary = checked.primary.or_else(|| chosen(&candidates, &checked.replicas, turn));
-                new.insert(checked.relative_path.clone(), (index, checked));
-            }
+            Ok(checked) => by_path.entry(checked.relative_path.clone()).or_default().push((index, checked)),
             Err(refusal) => report.refused.push(RefusedRepository::new(index, refusal.to_string())),
         }
     }
-    let (indexes, new): (Vec<usize>, Vec<store::NewRepository>) = new.into_values().unzip();
+    let (mut indexes, mut new) = (Vec::new(), Vec::new());
+    for mut entries in by_path.into_values() {
+        // Of entries that differ, any may be the one that names the nodes with the data.
+        let is_agreed = entries.windows(2).all(|pair| pair[0].1 == pair[1].1);
+        for (index, _) in entries.drain(usize::from(is_agreed)..) {
+            report.refused.push(RefusedRepository::new(index, "this path is in the request twice".to_owned()));
+        }
+        if let Some((index, mut one)) = entries.pop() {
+            let (needs_copies, turn) = (one.replicas.len() < here.len(), first.wrapping_add(index));
+            one.primary = one.primary.or_else(|| chosen(&candidates, &one.replicas, needs_copies, turn));
+            indexes.push(index);
+            new.push(one);
+        }
+    }
     if !new.is_empty() {
         let added = supervisor.repositories_add(&of, new.clone()).await?;
         for ((index, new), added) in indexes.into_iter().zip(new).zip(added) {
             match added {
                 AddedRepository::Created { .. } => report.created += 1,
-                AddedRepository::Known { replicas, .. }
-                    if wanted[index].replicas.is_empty() || replicas.iter().eq(&new.replicas) =>
-                {
-                    report.known += 1;
-                }
-                AddedRepository::Known { replicas, .. } => {
+                AddedRepository::Known { repository, replicas } => {
+                    let listed = new.replicas.into_iter().collect();
+                    if wanted[index].replicas.is_empty()
+                        || is_recorded_from(&supervisor, repository, &replicas, &listed).await?
+                    {
+                        report.known += 1;
+                        continue;
+                    }
                     let replicas = replicas.iter().map(Storage::as_str).collect::<Vec<_>>().join(", ");
                     let error = format!("it is recorded already, with replicas on {replicas}");
                     report.refused.push(RefusedRepository::new(index, error));

@@ -38,6 +38,7 @@ use utoipa::OpenApi;
         model::RepositoryPage,
         model::RepositoryList,
         model::Import,
+        model::FullNewRepository,
         model::ImportReport,
         model::ZoneRequest,
         model::FullStatus,
@@ -71,12 +72,15 @@ fn schemas() -> Value {
         ("FullStatus", "Status"),
         ("FullNode", "Node"),
         ("FullChange", "Change"),
+        ("FullNewRepository", "NewRepository"),
     ];
     for (full, fixed) in grown {
         let full = types.as_object_mut().and_then(|types| types.remove(full)).unwrap_or_default();
-        let added = full["allOf"].as_array().into_iter().flatten().filter_map(|part| part["properties"].as_object());
-        for (name, field) in added.flatten() {
-            types[fixed]["properties"][name] = field.clone();
+        let parts = full["allOf"].as_array().into_iter().flatten().chain([&full]);
+        for (name, field) in parts.filter_map(|part| part["properties"].as_object()).flatten() {
+            if types[fixed]["properties"].get(name).is_none() {
+                types[fixed]["properties"][name] = field.clone();
+            }
         }
     }
     document

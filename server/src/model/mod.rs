@@ -11,7 +11,7 @@ mod zones;
 
 pub use additions::{FullChange, FullNode, FullStatus, HistoryKind};
 pub use copies::{ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, ReplicaRemoval};
-pub use import::{Import, ImportReport, NewRepository, RefusedRepository};
+pub use import::{FullImport, FullNewRepository, Import, ImportReport, NewRepository, RefusedRepository};
 pub use repositories::{
     Acknowledged, Acknowledgement, Explanation, Failure, FullFailure, Primary, PrimaryChange, Replica, Repository,
     RepositoryList, RepositoryPage, RepositoryState, UpToDateReplica,

@@ -13,6 +13,7 @@ mod zones;
 
 pub(crate) use history::{Recorded, record, recorded};
 pub(crate) use jobs::{Context, Jobs, Progress, Stored, parsed};
+pub(crate) use repositories::is_recorded_from;
 pub(crate) use requests::Request;
 pub(crate) use zones::no_zone;
 

@@ -7,10 +7,10 @@ use crate::{
     words::count,
 };
 use quorate::{
-    Error,
+    Error, Supervisor,
     rules::{
         election::Target,
-        ids::{RelativePath, Storage},
+        ids::{RelativePath, RepositoryId, Storage},
     },
     store::NewRepository,
 };
@@ -75,6 +75,25 @@ pub(super) async fn accept_dataloss<C: Clone + Send + Sync + 'static>(
     }))
 }
 
+/// Whether a repository with these recorded replicas got its data from the listed ones, so that the request to record it was carried
+/// out before. Nodes may have copied it since, and the primary may have moved.
+pub(crate) async fn is_recorded_from<C: Clone + Send + Sync + 'static>(
+    supervisor: &Supervisor<C>,
+    repository: RepositoryId,
+    recorded: &BTreeSet<Storage>,
+    listed: &BTreeSet<Storage>,
+) -> Result<bool, Error> {
+    if recorded == listed || !recorded.is_superset(listed) {
+        return Ok(recorded == listed);
+    }
+    Ok(match supervisor.primary_history(repository, 1_000).await?.pop() {
+        Some(first) if first.previous.is_none() => first.current.is_some_and(|primary| listed.contains(&primary)),
+        // The history has forgotten its first primary, or it never had one.
+        Some(_) => true,
+        None => supervisor.repository(&Target::Id(repository)).await?.facts.primary.is_some(),
+    })
+}
+
 pub(super) async fn add<C: Clone + Send + Sync + 'static>(
     context: Context<C>,
     path: &str,
@@ -100,13 +119,15 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
     if given.len() < replicas.len() {
         return Err(Refusal::invalid("a replica is named twice: name each storage once"));
     }
-    let storages: BTreeSet<Storage> = if given.is_empty() { all() } else { given };
+    let is_new = given.is_empty();
+    let storages: BTreeSet<Storage> = if is_new { all() } else { given };
+    let needs_copies = storages != all();
     let target = Target::Path(of.clone(), path.clone());
     match supervisor.repository(&target).await {
         Err(Error::RepositoryNotFound) => {}
         Ok(known) => {
             let recorded: BTreeSet<Storage> = known.facts.replicas.into_iter().map(|replica| replica.storage).collect();
-            if recorded == storages {
+            if is_recorded_from(&supervisor, known.facts.repository, &recorded, &storages).await? {
                 return Ok(Prepared::nothing(format!(
                     "{path} is recorded already, with id {}.",
                     known.facts.repository
@@ -117,10 +138,21 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
         }
         Err(error) => return Err(error.into()),
     }
-    let text = format!("{path} is recorded with replicas on {}. No file is created.", names(&storages));
+    let data = if is_new {
+        " It counts as empty: if a node has data of it, name that node with --replica."
+    } else if needs_copies {
+        " Other nodes replace what they have of it by a copy."
+    } else {
+        ""
+    };
+    let text = format!("{path} is recorded with replicas on {}. No file is created.{data}", names(&storages));
     Ok(Prepared::new(text, None, async move {
         let new = NewRepository::new(of, path.clone(), storages.into_iter().collect());
         let created = supervisor.repository_create(&new).await?;
+        if needs_copies {
+            // Nodes copy only under the epoch of a primary. If none can be elected now, the first lookup elects it.
+            let _ = supervisor.primary(&target).await;
+        }
         Ok(done(format!("{path} has the id {}.", created.repository), created.repository.to_string()))
     }))
 }

@@ -102,7 +102,7 @@ async fn every_operation_is_planned_done_and_recognised_as_done() {
         json!({ "do": "replication-factor", "repository": repository, "factor": 2 }),
         json!({ "do": "settings", "set": { "voter_ttl": "4s" } }),
         json!({ "do": "repo-add", "path": "b.git" , "replicas": ["g1", "g2"] }),
-        json!({ "do": "accept-dataloss", "repository": { "path": "b.git" }, "keep": "g2" }),
+        json!({ "do": "accept-dataloss", "repository": { "path": "b.git" }, "keep": "g1" }),
         json!({ "do": "repo-rename", "repository": { "path": "b.git" }, "to": "c.git" }),
         json!({ "do": "repo-remove", "repository": { "path": "c.git" } }),
         json!({ "do": "undrain", "node": "g3" }),

@@ -8,10 +8,20 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-fn well(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(crate) fn well(cluster: &Cluster, arguments: &[&str]) -> String {
     let (code, said, errors) = cluster.ask(arguments);
     assert_eq!(code, 0, "{arguments:?}: {said}{errors}");
     said
+}
+
+/// The output of a command that only reads. On a busy machine the database can be locked for a moment.
+pub(crate) fn answered(program: &Program, arguments: &[&str]) -> String {
+    let mut last = (1, String::new(), String::new());
+    until("the command is answered", || {
+        last = ask(program, arguments);
+        last.0 == 0
+    });
+    last.1
 }
 
 #[test]
@@ -95,7 +105,7 @@ fn a_zone_is_asked_about_and_drained_as_a_whole() {
     // With a primary its replicas can be copied before its first lookup.
     let list = cluster.folder().join("list");
     fs::write(&list, "imported/a.git\n").unwrap();
-    well(&cluster, &["repo", "import", list.to_str().unwrap(), "--yes"]);
+    well(&cluster, &["repo", "import", list.to_str().unwrap(), "--new", "--yes"]);
     assert!(well(&cluster, &["primary", "imported/a.git"]).starts_with('g'));
     let history = well(&cluster, &["history", "--type", "operation"]);
     assert!(history.contains("drain --zone a") && history.contains("zone g1 a"), "{history}");

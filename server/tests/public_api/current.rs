@@ -31,6 +31,8 @@ use quorate_server::model::Explanation as _;
 use quorate_server::model::Failure as _;
 use quorate_server::model::FullChange as _;
 use quorate_server::model::FullFailure as _;
+use quorate_server::model::FullImport as _;
+use quorate_server::model::FullNewRepository as _;
 use quorate_server::model::FullNode as _;
 use quorate_server::model::FullOverview as _;
 use quorate_server::model::FullStatus as _;
@@ -110,6 +112,8 @@ fn functions() {
     { async fn call(a0: &quorate::config::Config) -> Result<quorate_server::model::Answer<quorate_server::model::FullOverview>, quorate::error::Error> { quorate_server::direct::read_all(a0).await } }
     { fn call(a0: quorate_server::model::Change, a1: String, a2: quorate_server::model::HistoryKind) -> quorate_server::model::FullChange { <quorate_server::model::FullChange>::new(a0, a1, a2) } }
     { fn call(a0: quorate_server::model::FullChange, a1: String, a2: quorate_server::model::Verdict) -> quorate_server::model::FullChange { <quorate_server::model::FullChange>::of_node(a0, a1, a2) } }
+    { fn call(a0: Option<String>, a1: Vec<quorate_server::model::FullNewRepository>, a2: Option<String>) -> quorate_server::model::FullImport { <quorate_server::model::FullImport>::new(a0, a1, a2) } }
+    { fn call(a0: quorate_server::model::NewRepository, a1: Option<String>) -> quorate_server::model::FullNewRepository { <quorate_server::model::FullNewRepository>::new(a0, a1) } }
     { fn call(a0: quorate_server::model::Node, a1: Option<String>) -> quorate_server::model::FullNode { <quorate_server::model::FullNode>::new(a0, a1) } }
     { fn call(a0: quorate_server::model::Status, a1: Option<String>) -> quorate_server::model::FullStatus { <quorate_server::model::FullStatus>::new(a0, a1) } }
     { fn call(a0: usize, a1: &str) -> quorate_server::model::ImportReport { <quorate_server::model::ImportReport>::refusing(a0, a1) } }
@@ -149,6 +153,8 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::Failure) { match it { quorate_server::model::Failure { error: f0, retryable: f1 } => { let _: (&mut String, &mut bool) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::FullChange) { match it { quorate_server::model::FullChange { change: f0, at: f1, kind: f2, node: f3, verdict: f4, .. } => { let _: (&mut quorate_server::model::Change, &mut String, &mut quorate_server::model::HistoryKind, &mut Option<String>, &mut Option<quorate_server::model::Verdict>) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::model::FullFailure) { match it { quorate_server::model::FullFailure { failure: f0, code: f1, primary: f2, .. } => { let _: (&mut quorate_server::model::Failure, &mut String, &mut Option<quorate_server::model::Primary>) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate_server::model::FullImport) { match it { quorate_server::model::FullImport { virtual_storage: f0, repositories: f1, reason: f2, .. } => { let _: (&mut Option<String>, &mut Vec<quorate_server::model::FullNewRepository>, &mut Option<String>) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate_server::model::FullNewRepository) { match it { quorate_server::model::FullNewRepository { path: f0, replicas: f1, primary: f2, replica_path: f3, .. } => { let _: (&mut String, &mut Vec<String>, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::FullNode) { match it { quorate_server::model::FullNode { node: f0, zone: f1, .. } => { let _: (&mut quorate_server::model::Node, &mut Option<String>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::FullOverview) { match it { quorate_server::model::FullOverview { overview: f0, completeness: f1, outdated_database_servers: f2, vacuum_blocker: f3, router: f4, cluster: f5, zones: f6, .. } => { let _: (&mut quorate_server::model::Overview, &mut quorate_server::model::Completeness, &mut Vec<String>, &mut Option<String>, &mut Option<quorate_server::RouterStatus>, &mut Option<String>, &mut Vec<quorate_server::model::NodeZone>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
     { fn take(it: &mut quorate_server::model::FullStatus) { match it { quorate_server::model::FullStatus { status: f0, cluster: f1, .. } => { let _: (&mut quorate_server::model::Status, &mut Option<String>) = (f0, f1); } } } }
@@ -215,6 +221,8 @@ fn implemented_traits() {
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Failure>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullChange>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullFailure>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate_server::model::FullImport>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullNewRepository>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullNode>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullOverview>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::FullStatus>(); }

@@ -7,8 +7,8 @@ use crate::rules::{
     time::{FUTURE_TOLERANCE, micros},
 };
 use crate::store::{
-    Answer, ClaimedReplication, Outcome, ReplicationClaim, ReplicationId, ReplicationResult, ReplicationScan,
-    ReplicationStore, ReplicationsFound, StoreOp,
+    Answer, Change, ChangeKind, ClaimedReplication, Outcome, ReplicationClaim, ReplicationId, ReplicationResult,
+    ReplicationScan, ReplicationStore, ReplicationsFound, Scope, StoreOp,
     commit_rules::Precondition,
     replication::{CLAIMS_MAX, Capacity},
 };
@@ -59,6 +59,15 @@ impl Queued {
 impl ReplicationStore for MemoryStore {
     fn replications_find<'a>(&'a self, scan: &'a ReplicationScan) -> Answer<'a, ReplicationsFound> {
         self.call(StoreOp::ReplicationsFind, move |state| state.replications_find(scan))
+    }
+
+    fn replications_announce(&self, repository: RepositoryId) -> Answer<'_, ()> {
+        self.call(StoreOp::ReplicationsFind, move |state| {
+            if let Some(row) = state.repositories.get(&repository) {
+                let scope = Scope::Repository(row.virtual_storage.clone(), row.relative_path.clone());
+                state.feed.add(Change { kind: ChangeKind::Replicas, scope });
+            }
+        })
     }
 
     fn replications_claim<'a>(&'a self, claim: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>> {

@@ -196,8 +196,9 @@ impl PostgresStore {
             Done { added: Vec<AddedDoc> },
         }
         let op = StoreOp::RepositoriesAdd;
-        let entry =
-            |one: &NewRepository| serde_json::json!([one.relative_path, one.primary, one.replicas, one.assignments]);
+        let entry = |one: &NewRepository| {
+            serde_json::json!([one.relative_path, one.primary, one.replicas, one.assignments, one.replica_path])
+        };
         let entries: Vec<serde_json::Value> = new.iter().map(entry).collect();
         let call = Statement::new(write_call!("quorate_repositories_add($1, $2::json)"));
         let call = call.text(virtual_storage.as_str()).text(json(op, &entries)?);

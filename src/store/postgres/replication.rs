@@ -83,6 +83,14 @@ impl ReplicationStore for PostgresStore {
         })
     }
 
+    fn replications_announce(&self, repository: RepositoryId) -> Answer<'_, ()> {
+        let announce = "SELECT quorate_announce('replicas', quorate_key(virtual_storage, relative_path, repository_id))::text \
+                        AS document FROM repositories WHERE repository_id = $1";
+        Box::pin(async move {
+            self.ask(StoreOp::ReplicationsFind, Statement::new(announce).bigint(repository.0)).await.map(drop)
+        })
+    }
+
     fn replications_claim<'a>(&'a self, claim: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>> {
         Box::pin(async move {
             let op = StoreOp::ReplicationsClaim;

@@ -6,7 +6,7 @@
 use super::{
     SqliteStore,
     error::Failure,
-    query::{Statement, active_mark, document, encode, execute, now, optional, text},
+    query::{Notice, Statement, active_mark, document, encode, execute, notify_repository, now, optional, text},
     repository::{admitted, edit},
 };
 use crate::{
@@ -327,6 +327,12 @@ impl ReplicationStore for SqliteStore {
             let virtual_storage = scan.virtual_storage.clone();
             let queued = self.write(op, move |connection| store(connection, &virtual_storage, &found)).await?;
             Ok(ReplicationsFound { queued: u64::try_from(queued).unwrap_or(u64::MAX), next })
+        })
+    }
+
+    fn replications_announce(&self, repository: RepositoryId) -> Answer<'_, ()> {
+        self.write(StoreOp::ReplicationsFind, move |connection| {
+            notify_repository(connection, Notice::Replicas, repository)
         })
     }
 

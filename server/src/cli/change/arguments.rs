@@ -227,15 +227,15 @@ pub(crate) enum ChangeCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RepoCommand {
-    /// Record a new repository
-    #[command(after_help = "Example: quorate repo add group/project.git --reason import")]
+    /// Record a new repository, or with --replica one whose data exists
+    #[command(after_help = "Example: quorate repo add group/project.git --reason 'new project'")]
     Add {
         /// Its path
         path: String,
         /// Its virtual storage, if there are several
         #[arg(long, value_name = "NAME")]
         virtual_storage: Option<String>,
-        /// Storage names of the nodes that have a replica; all if none is given
+        /// A node that has its latest data. Can be repeated; other nodes copy the data. Without it the repository must be empty
         #[arg(long = "replica", value_name = "NODE")]
         replicas: Vec<String>,
         #[command(flatten)]

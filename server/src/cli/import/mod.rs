@@ -1,6 +1,10 @@
 //! `repo import`: records many repositories.
 
-mod rows;
+mod list;
+mod placement;
+mod row;
+#[cfg(test)]
+mod tests;
 
 use super::{
     Exit, Trouble,
@@ -10,15 +14,17 @@ use super::{
 };
 use clap::Args;
 use futures_util::{StreamExt, stream};
+use list::Format;
+use placement::{Defaults, Repository};
 use quorate_server::{
-    model::{Answer, Import, ImportReport, NewRepository, Source, VERSION},
+    model::{Answer, FullImport, FullNewRepository, ImportReport, NewRepository, Node, Source, VERSION},
     words::{count, number},
 };
-use rows::{Format, Row, Rows};
 use serde::Serialize;
 use std::{
+    collections::BTreeSet,
     io::{IsTerminal, Read, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
@@ -29,13 +35,16 @@ const SIZE_MAX: u64 = 2 * 1_024 * 1_024 * 1_024;
 const BATCH: (usize, usize) = (1_000, 2);
 /// Number of repositories that `--dry-run` shows.
 const SHOWN: usize = 5;
+/// Number of notes about single lines that are printed.
+const NOTES_MAX: usize = 20;
 /// How long a request is repeated while no supervisor answers, and the pause between two attempts.
 const RETRY: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(500));
 
 /// A list of repositories.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArguments {
-    /// The list: a path on each line, a table with the columns path, replicas and primary, or JSON. `-`: standard input
+    /// The list: a path on each line, a table or JSON with the columns path, replicas and primary, an export of Praefect, or the
+    /// output of `repo list`. `-`: standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// How the list is written
@@ -44,9 +53,15 @@ pub(crate) struct ImportArguments {
     /// Their virtual storage, if there are several
     #[arg(long, value_name = "NAME")]
     virtual_storage: Option<String>,
-    /// Storage names of the nodes that have a replica, where the list names none; all if none is given
+    /// A node that has the latest data, where the list names no replicas. Can be repeated; other nodes copy the data
     #[arg(long = "replica", value_name = "NODE")]
     replicas: Vec<String>,
+    /// The repositories without replicas in the list are new: no node has data of them
+    #[arg(long, conflicts_with = "replicas")]
+    new: bool,
+    /// A column that says nothing about where the data is. Can be repeated
+    #[arg(long = "ignore-column", value_name = "NAME")]
+    ignored: Vec<String>,
     #[command(flatten)]
     how: How,
 }
@@ -66,9 +81,15 @@ struct Result {
     refused: Vec<RefusedLine>,
 }
 
-fn read(file: &PathBuf, format: Format) -> std::result::Result<Rows, Trouble> {
+fn wrong(file: &Path, error: &str) -> Trouble {
     let name = if file.as_os_str() == "-" { "standard input".to_owned() } else { file.display().to_string() };
-    let wrong = |error: String| Trouble::new(Exit::Usage, format!("{name}: {error}"));
+    Trouble::new(Exit::Usage, format!("{name}: {error}"))
+}
+
+/// The repositories of the list, and notes about its lines.
+fn read(arguments: &ImportArguments) -> std::result::Result<(Vec<Repository>, Vec<String>), Trouble> {
+    let ImportArguments { file, format, virtual_storage, replicas, new, ignored, .. } = arguments;
+    let wrong = |error: String| wrong(file, &error);
     let mut bytes = Vec::new();
     let source: Box<dyn Read> = if file.as_os_str() == "-" {
         Box::new(std::io::stdin().lock())
@@ -79,48 +100,94 @@ fn read(file: &PathBuf, format: Format) -> std::result::Result<Rows, Trouble> {
     if bytes.len() as u64 > SIZE_MAX {
         return Err(wrong("the list has more than 2 GiB: split it".to_owned()));
     }
-    let rows = rows::read(bytes, format).map_err(&wrong)?;
+    let mut list = list::read(bytes, *format, ignored).map_err(&wrong)?;
     // A failed export leaves an empty file.
-    if rows.rows.is_empty() { Err(wrong("there is no repository in it".to_owned())) } else { Ok(rows) }
+    if list.rows.is_empty() {
+        return Err(wrong("there is no repository in it".to_owned()));
+    }
+    let defaults = Defaults {
+        replicas: replicas.iter().cloned().collect(),
+        is_new: *new,
+        virtual_storage: virtual_storage.clone(),
+    };
+    let repositories = placement::place(list.rows, &defaults, &mut list.notes).map_err(wrong)?;
+    if let Some(more) = list.notes.len().checked_sub(NOTES_MAX).filter(|more| *more > 0) {
+        list.notes.truncate(NOTES_MAX);
+        list.notes.push(format!("{} about other lines", count(more as u64, "more note", "more notes")));
+    }
+    Ok((repositories, list.notes))
+}
+
+/// Deals with repositories for which nothing names a replica. They are recorded on all nodes, which is right only if they are new, or
+/// if there is one node.
+async fn check_unplaced(
+    repositories: &mut [Repository],
+    ImportArguments { file, new, how, .. }: &ImportArguments,
+    client: &Client,
+) -> std::result::Result<(), Trouble> {
+    let is_open = |one: &&mut Repository| one.replicas.is_empty() && (!new || one.primary.is_some());
+    let mut open = repositories.iter_mut().filter(is_open).peekable();
+    if open.peek().is_none() {
+        return Ok(());
+    }
+    let nodes = match client.get("nodes").await {
+        Err(_) if how.dry_run => Vec::new(),
+        nodes => decode::<Answer<Vec<Node>>>(&nodes?)?.data,
+    };
+    let storages = |one: &Repository| -> BTreeSet<String> {
+        let is_there = |node: &&Node| one.virtual_storage.as_ref().is_none_or(|name| *name == node.virtual_storage);
+        nodes.iter().filter(is_there).map(|node| node.storage.clone()).collect()
+    };
+    if *new {
+        // For a supervisor a primary without replicas is the only node with the data.
+        open.for_each(|one| one.replicas = storages(one));
+        return Ok(());
+    }
+    let mut unplaced = open.filter(|one| nodes.is_empty() || storages(one).len() > 1);
+    let Some(Repository { line, path, .. }) = unplaced.next() else { return Ok(()) };
+    let others = match unplaced.count() as u64 {
+        0 => String::new(),
+        others => format!(" and of {}", count(others, "other repository", "other repositories")),
+    };
+    let error = format!(
+        "line {line}: nothing says which nodes have the data of {path}{others}. Name them in a column replicas or with --replica NODE, \
+         or use --new if no node has any data yet"
+    );
+    Err(wrong(file, &error))
 }
 
 /// What will happen, for the question.
-fn plan(rows: &Rows, replicas: &[String]) -> (String, Vec<String>) {
-    let own = rows.rows.iter().filter(|row| !row.replicas.is_empty()).count();
-    let others = if replicas.is_empty() { "all nodes".to_owned() } else { replicas.join(", ") };
-    let all = rows.rows.len() as u64;
-    let listed = match own as u64 {
-        0 => format!("with replicas on {others}"),
-        own if own == all => "with the listed replicas".to_owned(),
-        own => format!("{} with the listed replicas, the others with replicas on {others}", number(own)),
+fn plan(repositories: &[Repository], mut details: Vec<String>) -> (String, Vec<String>) {
+    let having = |replicas: usize| repositories.iter().filter(|one| one.replicas.len() == replicas).count() as u64;
+    let all = repositories.len() as u64;
+    let listed = match having(0) {
+        0 => "with up-to-date replicas on the named nodes only".to_owned(),
+        new if new == all => "with replicas on all nodes".to_owned(),
+        new => format!("{} with replicas on all nodes, the others on the named nodes only", number(new)),
     };
     let text = format!(
-        "{} will be recorded, {listed}. Known ones stay as they are. No file is created.",
+        "{} will be recorded, {listed}. Known ones stay as they are. Other nodes replace what they have of them by a copy.",
         count(all, "repository", "repositories")
     );
-    let unused: Vec<&str> = rows.unused.iter().map(String::as_str).collect();
-    let mut details =
-        if unused.is_empty() { Vec::new() } else { vec![format!("columns that are not used: {}", unused.join(", "))] };
-    let has_one = |row: &&Row| if row.replicas.is_empty() { replicas.len() == 1 } else { row.replicas.len() == 1 };
-    match rows.rows.iter().filter(has_one).count() as u64 {
-        0 => {}
-        single => details.push(format!(
+    if having(1) > 0 {
+        details.push(format!(
             "{} on a single node, and cannot be written while it is down, until a copy exists elsewhere",
-            count(single, "repository is", "repositories are")
-        )),
+            count(having(1), "repository is", "repositories are")
+        ));
     }
     (text, details)
 }
 
 pub(crate) async fn import(
-    ImportArguments { file, format, virtual_storage, replicas, how }: ImportArguments,
+    arguments: ImportArguments,
     client: &Client,
     printer: &Printer,
 ) -> std::result::Result<Exit, Trouble> {
-    let rows = read(&file, format)?;
-    let (text, details) = plan(&rows, &replicas);
+    let (mut repositories, notes) = read(&arguments)?;
+    check_unplaced(&mut repositories, &arguments, client).await?;
+    let ((text, details), how) = (plan(&repositories, notes), arguments.how);
     if how.dry_run {
-        let first = rows.rows.iter().take(SHOWN).map(Row::to_string);
+        let first = repositories.iter().take(SHOWN).map(Repository::to_string);
         let lines = [text].into_iter().chain(details).chain(first).map(|line| plain(&line) + "\n");
         printer.write(&lines.collect::<String>())?;
         return Ok(Exit::Well);
@@ -130,16 +197,17 @@ pub(crate) async fn import(
     } else {
         ask(&text, &details, client).await?;
     }
-    let (total, began) = (rows.rows.len(), Instant::now());
+    let (total, began) = (repositories.len(), Instant::now());
     let mut result = Result::default();
-    let batches = batches(rows.rows, virtual_storage.as_deref(), &replicas, how.reason.as_deref());
+    let batches = batches(repositories, how.reason.as_deref());
     let sent = batches.into_iter().map(|(rows, request)| async move { (send(&request, client).await, rows) });
     let mut sent = stream::iter(sent).buffered(BATCH.1);
     let (mut done, shows) = (0, std::io::stderr().is_terminal());
+    let is_own_virtual_storage = |one: &Repository| one.virtual_storage != arguments.virtual_storage;
     while let Some((report, rows)) = sent.next().await {
         let report = match report {
             // Its virtual storage does not exist.
-            Err(trouble) if trouble.exit == Exit::Usage && rows.iter().any(|row| row.virtual_storage.is_some()) => {
+            Err(trouble) if trouble.exit == Exit::Usage && rows.iter().any(is_own_virtual_storage) => {
                 ImportReport::refusing(rows.len(), &trouble.text)
             }
             report => report.inspect_err(|_| {
@@ -150,7 +218,7 @@ pub(crate) async fn import(
         result.created += report.created;
         result.known += report.known;
         for refused in report.refused {
-            let Some(Row { line, path, .. }) = rows.get(refused.index) else { continue };
+            let Some(Repository { line, path, .. }) = rows.get(refused.index) else { continue };
             note(&format!("line {line}: {path}: {}", refused.error));
             result.refused.push(RefusedLine { line: *line, path: path.clone(), error: refused.error });
         }
@@ -169,37 +237,26 @@ pub(crate) async fn import(
     Ok(exit)
 }
 
-/// Requests for the rows, each for one virtual storage.
-fn batches(
-    rows: Vec<Row>,
-    virtual_storage: Option<&str>,
-    replicas: &[String],
-    reason: Option<&str>,
-) -> Vec<(Vec<Row>, Import)> {
-    let mut batches: Vec<(Vec<Row>, Import)> = Vec::new();
-    for row in rows {
-        let of = row.virtual_storage.clone().or_else(|| virtual_storage.map(str::to_owned));
-        let new = NewRepository {
-            path: row.path.clone(),
-            replicas: if row.replicas.is_empty() { replicas.to_vec() } else { row.replicas.clone() },
-            primary: row.primary.clone(),
-        };
+/// Requests for the repositories, each for one virtual storage.
+fn batches(repositories: Vec<Repository>, reason: Option<&str>) -> Vec<(Vec<Repository>, FullImport)> {
+    let mut batches: Vec<(Vec<Repository>, FullImport)> = Vec::new();
+    for one in repositories {
+        let Repository { path, replica_path, virtual_storage, replicas, primary, .. } = one.clone();
+        let new = NewRepository { path, replicas: replicas.into_iter().collect(), primary };
+        let new = FullNewRepository::new(new, replica_path);
         match batches.last_mut() {
-            Some((known, request)) if known.len() < BATCH.0 && request.virtual_storage == of => {
-                known.push(row);
+            Some((known, request)) if known.len() < BATCH.0 && request.virtual_storage == virtual_storage => {
+                known.push(one);
                 request.repositories.push(new);
             }
-            _ => {
-                let reason = reason.map(str::to_owned);
-                batches.push((vec![row], Import { virtual_storage: of, repositories: vec![new], reason }));
-            }
+            _ => batches.push((vec![one], FullImport::new(virtual_storage, vec![new], reason.map(str::to_owned)))),
         }
     }
     batches
 }
 
 /// Sends a request until a supervisor has answered. Repeated, it finds what it has recorded before.
-async fn send(request: &Import, client: &Client) -> std::result::Result<ImportReport, Trouble> {
+async fn send(request: &FullImport, client: &Client) -> std::result::Result<ImportReport, Trouble> {
     let began = Instant::now();
     loop {
         match client.post("repositories", request).await {

@@ -1,0 +1,76 @@
+//! `repo import` records as up to date only what its list says has the data.
+
+use crate::{
+    daily::answered,
+    process::{Node, Program, ask},
+};
+use serde_json::{Value, json};
+use std::fs;
+
+/// A supervisor with a second virtual storage `two`, whose nodes `g2` and `g3` never answer.
+struct Two {
+    program: Program,
+    _nodes: [Node; 2],
+}
+
+impl Two {
+    fn start() -> Two {
+        let nodes = [Node::start(), Node::start()];
+        let [g2, g3] = nodes.each_ref().map(Node::address);
+        let storage = format!(
+            "[[virtual_storage]]\nname = 'two'\nnode = [{{ storage = 'g2', address = '{g2}' }}, {{ storage = 'g3', address = '{g3}' }}]\n"
+        );
+        Two { program: Program::start(&storage, &[]), _nodes: nodes }
+    }
+
+    fn import(&self, list: &str, options: &[&str]) -> (i32, String) {
+        let file = self.program.folder().path().join("list");
+        fs::write(&file, list).unwrap();
+        let command = ["repo", "import", file.to_str().unwrap(), "--virtual-storage", "two", "--yes"];
+        let (code, said, errors) = ask(&self.program, &[&command, options].concat());
+        (code, said + &errors)
+    }
+
+    fn list(&self, format: &str) -> String {
+        answered(&self.program, &["repo", "list", "--virtual-storage", "two", "-o", format])
+    }
+
+    /// The path, the primary and the up-to-date replicas of each repository.
+    fn recorded(&self) -> Value {
+        let lines = self.list("jsonl");
+        let all = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        all.map(|one| json!([one["path"], one["primary"], one["up_to_date"]])).collect()
+    }
+}
+
+#[test]
+fn a_list_that_does_not_say_where_the_data_is_changes_nothing() {
+    let two = Two::start();
+    for (list, way_out) in [
+        ("a\nb\n", "--new"),
+        ("path,replicas\na,g2\nb,\n", "line 3"),
+        ("path,lies_on\na,g2\n", "--ignore-column lies_on"),
+        ("path,replicas\na,g2\na,g3\n", "line 2"),
+    ] {
+        let (code, said) = two.import(list, &[]);
+        assert!(code == 2 && said.contains(way_out), "{list:?}: {code} {said}");
+    }
+    assert_eq!(two.recorded(), json!([]));
+    assert_eq!(two.import("path,primary\na,g3\n", &["--new"]).0, 0);
+    assert_eq!(two.import(r#"{"path": "b", "primary": "g3"}"#, &[]).0, 0);
+    assert_eq!(two.recorded(), json!([["a", "g3", ["g2", "g3"]], ["b", "g3", ["g3"]]]));
+}
+
+#[test]
+fn praefects_list_is_recorded_on_the_authoritative_storage_and_each_format_of_repo_list_is_read_back() {
+    let two = Two::start();
+    let paths = ["\"a\", b", "=日本\u{200b}", "repo"];
+    let line = |path| json!({ "relative_path": path, "replica_path": path, "authoritative_storage": "g3" }).to_string();
+    let (code, said) = two.import(&paths.map(line).join("\n"), &[]);
+    assert_eq!(code, 0, "{said}");
+    assert_eq!(two.recorded(), json!(paths.map(|path| json!([path, "g3", ["g3"]]))));
+    for format in ["table", "tsv", "json", "jsonl"] {
+        let (code, said) = two.import(&two.list(format), &[]);
+        assert!(code == 0 && said.starts_with("0 repositories were recorded. 3 were recorded already.\n"), "{said}");
+    }
+}
