@@ -4,6 +4,8 @@
 mod answers;
 #[path = "api/copies.rs"]
 mod copies;
+#[path = "api/history.rs"]
+mod history;
 #[path = "api/import.rs"]
 mod import;
 #[path = "api/operations.rs"]

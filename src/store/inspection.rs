@@ -1,6 +1,6 @@
 //! Port for operators: supervisors, reasons of votes, and all repositories at a glance.
 
-use super::{Answer, ChangedRepositories, FeedPosition, ListedRepository, RepositorySearch};
+use super::{Answer, ChangedRepositories, FeedPosition, ListedRepository, RepositorySearch, operations::is_before};
 use crate::rules::{
     election::StorageAttributes,
     ids::{Incarnation, NodeId, RepositoryId, SupervisorName, Voter},
@@ -24,6 +24,15 @@ pub trait InspectionStore: Send + Sync {
     fn placements(&self) -> Answer<'_, Vec<Placement>>;
     /// Returns the changes of primaries within this time, newest first. First elections are left out.
     fn recent_changes(&self, within: Duration) -> Answer<'_, Vec<ChangeSummary>>;
+    /// Like [`recent_changes`](Self::recent_changes), but only changes at least `until` ago, and however many entries that are.
+    /// Default: those among the recent changes.
+    fn changes_between(&self, within: Duration, until: Duration) -> Answer<'_, Vec<ChangeSummary>> {
+        Box::pin(async move {
+            let mut changes = self.recent_changes(within).await?;
+            changes.retain(|change| is_before(change.last, until));
+            Ok(changes)
+        })
+    }
     /// Returns the oldest transaction that keeps the database from removing old versions of rows, if it has been open for at
     /// least `open_for`. Default: none.
     fn vacuum_blocker(&self, open_for: Duration) -> Answer<'_, Option<VacuumBlocker>> {
@@ -93,6 +102,9 @@ pub struct SupervisorDetails {
 
 /// Maximum number of changes that one read of the history covers.
 pub(super) const CHANGES_MAX: usize = 5_000_000;
+/// Maximum number of groups of changes among the recent ones.
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+pub(super) const RECENT_GROUPS: i64 = 1_000;
 
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 pub(super) use documents::{ChangesRow, DetailsDoc, PlacementRow};

@@ -39,12 +39,7 @@ pub trait OperationStore: Send + Sync {
     fn maintenance(&self) -> Answer<'_, Maintenance>;
     /// Returns operations, newest first. Default: searches the last 1,000.
     fn operations_search<'a>(&'a self, search: &'a OperationSearch) -> Answer<'a, Vec<Operation>> {
-        Box::pin(async move {
-            let mut all = self.operations(1_000).await?;
-            all.retain(|one| search.finds(one));
-            all.truncate(usize::try_from(search.limit).unwrap_or(usize::MAX));
-            Ok(all)
-        })
+        Box::pin(async move { Ok(search.among(self.operations(1_000).await?.into_iter())) })
     }
     /// Returns the name of the cluster and the zones of its nodes. Default: none.
     fn labels(&self) -> Answer<'_, ClusterLabels> {
@@ -95,6 +90,12 @@ pub struct OperationSearch {
     pub records: bool,
     /// Maximum number, 1 to 1,000.
     pub limit: u32,
+    /// Only those that began at least this long ago.
+    pub until: Duration,
+    /// Only those that follow the operation with this id in the order of the result: the next page.
+    pub before: Option<String>,
+    /// Only those whose request contains this text.
+    pub containing: Option<String>,
 }
 
 /// The begin of a request about records of repositories, as text and as JSON.
@@ -104,7 +105,7 @@ impl OperationSearch {
     /// All operations within this time.
     #[must_use]
     pub fn new(within: Duration, limit: u32) -> Self {
-        Self { within, records: true, limit }
+        Self { within, records: true, limit, until: Duration::ZERO, before: None, containing: None }
     }
 
     /// The same without those on records of repositories.
@@ -113,10 +114,26 @@ impl OperationSearch {
         Self { records: false, ..self }
     }
 
+    /// The result among these operations, newest first.
+    pub(super) fn among(&self, mut all: impl Iterator<Item = Operation>) -> Vec<Operation> {
+        if let Some(before) = &self.before {
+            all.find(|one| one.id == *before);
+        }
+        all.filter(|one| self.finds(one)).take(usize::try_from(self.limit).unwrap_or(usize::MAX)).collect()
+    }
+
     fn finds(&self, one: &Operation) -> bool {
         let is_record = ABOUT_RECORDS.iter().any(|begin| one.request.starts_with(begin));
-        one.age <= Age::of(self.within) && (self.records || !is_record)
+        one.age <= Age::of(self.within)
+            && is_before(one.age, self.until)
+            && (self.records || !is_record)
+            && self.containing.as_ref().is_none_or(|text| one.request.contains(text))
     }
+}
+
+/// Whether something happened at least this long ago. Zero excludes nothing, not even what lies ahead of a clock that was set back.
+pub(super) fn is_before(age: Age, until: Duration) -> bool {
+    until.is_zero() || age >= Age::of(until)
 }
 
 /// An operation to record.

@@ -134,6 +134,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Ok(timeout(limit, read).await.map_err(|_| Error::Timeout(limit))??)
     }
 
+    /// Like [`Supervisor::recent_changes`], for changes at least `until` ago, however many entries that are.
+    pub async fn changes_between(&self, within: Duration, until: Duration) -> Result<Vec<ChangeSummary>, Error> {
+        let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
+        let read = self.inspection()?.changes_between(within, until);
+        Ok(timeout(limit, read).await.map_err(|_| Error::Timeout(limit))??)
+    }
+
     /// Returns the last error of the database; `None` while it answers. Reads memory.
     #[must_use]
     pub fn database_error(&self) -> Option<String> {

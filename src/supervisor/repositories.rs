@@ -203,6 +203,16 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         self.within(self.inner.store.primary_history(repository, limit.clamp(1, 1_000))).await
     }
 
+    /// Like [`Supervisor::primary_history`], for changes at least `until` ago.
+    pub async fn primary_history_until(
+        &self,
+        repository: RepositoryId,
+        until: Duration,
+        limit: u32,
+    ) -> Result<Vec<PrimaryChange>, Error> {
+        self.within(self.inner.store.primary_history_until(repository, until, limit.clamp(1, 1_000))).await
+    }
+
     /// Whether this cluster accepts operations without a fence: only in profile `praefect`.
     #[must_use]
     pub fn takes_unfenced(&self) -> bool {

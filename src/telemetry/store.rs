@@ -136,6 +136,7 @@ impl ElectionStore for MeteredStore {
         ElectionFacts: election_facts(target: &'a Target) -> Option<ElectionSnapshot>;
         ElectionFacts: incumbent(target: &'a Target) -> Option<Incumbent>;
         PrimaryHistory: primary_history(repository: RepositoryId, limit: u32) -> Vec<PrimaryChange>;
+        PrimaryHistory: primary_history_until(repository: RepositoryId, until: Duration, limit: u32) -> Vec<PrimaryChange>;
         FailoverPause: failover_pause() -> Option<FailoverPause>;
         PrimaryChanges: primary_changes(since: Option<&'a HistoryPosition>, limit: u32) -> Option<HistoryPage>;
     }

@@ -35,6 +35,7 @@ use actix_web::{
     web::{self, Bytes},
 };
 use changes::Changes;
+use futures_util::TryFutureExt;
 use quorate::{Supervisor, telemetry::prometheus::Registry};
 use serde::Serialize;
 use std::{io, sync::Arc, time::Duration};
@@ -201,6 +202,18 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
         T: Serialize + Send + 'static,
         F: Future<Output = Result<T, quorate::Error>> + Send + 'static,
     {
+        self.read_or_refuse(|supervisor| call(supervisor).map_err(Refusal::from)).await
+    }
+
+    /// Like [`Api::read`], for a call that has refusals of its own.
+    pub(crate) async fn read_or_refuse<T, F>(
+        &self,
+        call: impl FnOnce(Supervisor<C>) -> F,
+    ) -> Result<HttpResponse, Refusal>
+    where
+        T: Serialize + Send + 'static,
+        F: Future<Output = Result<T, Refusal>> + Send + 'static,
+    {
         if let Some(error) = self.supervisor.database_error() {
             return Err(Refusal::unavailable(format!("the database does not answer: {error}")));
         }
@@ -213,7 +226,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
             let _permit = permit;
             let data = call.await?;
             let answer = Answer { v: VERSION, from, source: Source::Database, age_ms: 0, data };
-            Ok::<_, quorate::Error>(text::to_json(&answer))
+            Ok::<_, Refusal>(text::to_json(&answer))
         });
         let silent = |_| Refusal::unavailable("the database does not answer in time");
         let answer = timeout(READ_MAX.saturating_sub(began.elapsed()), answer).await.map_err(silent)?;

@@ -159,7 +159,11 @@ const HISTORY: &[Parameter] = &[
     Parameter { name: "id", kind: Kind::RepositoryId, does: "the repository's id" },
     text("path", "its path, instead of the id"),
     text("virtual_storage", "its virtual storage; only needed if there are several"),
-    Parameter { name: "since_ms", kind: Kind::Age, does: "only changes at most this old; default 24 hours" },
+    Parameter {
+        name: "since_ms",
+        kind: Kind::Age,
+        does: "only changes at most this old; without a repository the default is 24 hours",
+    },
     Parameter { name: "until_ms", kind: Kind::Age, does: "only changes at least this old" },
     text(
         "type",
@@ -185,7 +189,7 @@ const ROUTES: &[Route] = &[
     Route { method: "get", path: "/api/v1/nodes/{storage}", operation: "getNode", does: "The nodes of this name, one for each virtual storage that has it", parameters: &[text("storage", "the storage name"), text("virtual_storage", "only this virtual storage")], body: None, answer: list("NodesAnswer", "Node"), errors: SELECTED },
     Route { method: "get", path: "/api/v1/supervisors", operation: "listSupervisors", does: "All supervisors, those that do not vote first", parameters: &[], body: None, answer: list("SupervisorsAnswer", "Supervisor"), errors: MEMORY },
     Route { method: "get", path: "/api/v1/what-if", operation: "getWhatIf", does: "What would happen if a node failed, the worst first", parameters: &[text("node", "only this storage"), text("zone", "all nodes of this zone at once; `storage` then names them")], body: None, answer: list("WhatIfAnswer", "WhatIf"), errors: SELECTED },
-    Route { method: "get", path: "/api/v1/history", operation: "getHistory", does: "Changes of primaries, verdicts about nodes and operations, newest first, at most 1,000; with a repository the last 100 changes of its primary, as `PrimaryChange`", parameters: HISTORY, body: None, answer: list("HistoryAnswer", "Change"), errors: DATABASE },
+    Route { method: "get", path: "/api/v1/history", operation: "getHistory", does: "Changes of primaries, verdicts about nodes and operations, newest first, at most 1,000; with a repository the changes of its primary (the last 100 unless `since_ms` or `until_ms` is given), as `PrimaryChange`", parameters: HISTORY, body: None, answer: list("HistoryAnswer", "Change"), errors: DATABASE },
     Route { method: "get", path: "/api/v1/repositories", operation: "listRepositories", does: "Repositories page by page. A page may be empty although there are more: go on while `next` is set", parameters: &[text("virtual_storage", "only needed if there are several"), STATE, text("primary", "only those with this primary"), text("node", "only those with a replica on this storage"), Parameter { name: "after", kind: Kind::RepositoryId, does: "`next` of the page before" }, LIMIT], body: None, answer: one("RepositoriesAnswer", "RepositoryPage"), errors: DATABASE },
     Route { method: "get", path: "/api/v1/repositories/by-path", operation: "searchRepositories", does: "Repositories in order of path. A page may be empty although there are more: go on while `next` is set", parameters: &[text("virtual_storage", "only needed if there are several"), text("pattern", "only paths that match: `*` is any text, `?` any character"), STATE, text("primary", "only those with this primary"), text("node", "only those with a replica on this storage"), text("after", "`next` of the page before"), LIMIT], body: None, answer: one("RepositoryListAnswer", "RepositoryList"), errors: DATABASE },
     Route { method: "post", path: "/api/v1/repositories", operation: "importRepositories", does: "Records up to 1,000 repositories. Known ones stay as they are, so the request can be repeated. Needs the role `application`", parameters: &[], body: Some("Import"), answer: one("ImportAnswer", "ImportReport"), errors: CHANGE },

@@ -98,32 +98,45 @@ fn repositories(command: &str) -> u64 {
     command.strip_prefix("repo import ").and_then(|many| many.parse().ok()).unwrap_or(1)
 }
 
-/// Sums up operations on records of repositories that one client asked for in a row, for the same reason. Takes and returns the newest
-/// first.
-pub(crate) fn recorded(operations: &[quorate::store::Operation]) -> Vec<Recorded> {
-    let mut all: Vec<Recorded> = Vec::new();
-    let mut many = 0;
-    for operation in operations {
-        let Some(record) = record(operation) else { continue };
+/// Operations for the history, newest first. Those on records of repositories that one client asked for in a row, for the same reason,
+/// are summed up.
+#[derive(Default)]
+pub(crate) struct History {
+    pub(crate) entries: Vec<Recorded>,
+    /// The number of repositories in the last entry.
+    repositories: u64,
+}
+
+impl History {
+    /// `operations`: the newest first.
+    pub(crate) fn of(operations: &[quorate::store::Operation]) -> History {
+        let mut history = History::default();
+        for (operation, record) in operations.iter().filter_map(|operation| Some((operation, record(operation)?))) {
+            history.add(operation, record);
+        }
+        history
+    }
+
+    /// Adds an operation that is older than all others.
+    pub(crate) fn add(&mut self, operation: &quorate::store::Operation, record: OperationRecord) {
         let kind = |command: &str| command.split(' ').take(2).collect::<Vec<_>>().join(" ");
-        let continued = all.last_mut().filter(|later| {
+        let continued = self.entries.last_mut().filter(|later| {
             let own = kind(&record.command);
             let is_same = (&later.record.actor, &later.record.reason) == (&record.actor, &record.reason);
             own.starts_with("repo ") && kind(&later.record.command) == own && is_same
         });
         let Some(later) = continued else {
-            many = repositories(&record.command);
+            self.repositories = repositories(&record.command);
             let (last, supervisor) = (operation.age, operation.supervisor.clone());
-            all.push(Recorded { last, first: last, supervisor, record });
-            continue;
+            self.entries.push(Recorded { last, first: last, supervisor, record });
+            return;
         };
-        many += repositories(&record.command);
+        self.repositories += repositories(&record.command);
         later.first = operation.age;
         // The results of the others may differ.
         later.record.result = Some("done".to_owned());
-        later.record.command = format!("{} ({} repositories)", kind(&record.command), number(many));
+        later.record.command = format!("{} ({} repositories)", kind(&record.command), number(self.repositories));
     }
-    all
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ mod repositories;
 mod requests;
 mod zones;
 
-pub(crate) use history::{Recorded, record, recorded};
+pub(crate) use history::{History, Recorded, record};
 pub(crate) use jobs::{Context, Jobs, Progress, Stored, parsed};
 pub(crate) use repositories::is_recorded_from;
 pub(crate) use requests::Request;

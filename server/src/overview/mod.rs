@@ -17,7 +17,7 @@ use crate::{
         Facts, NodeFacts,
         facts::{CompleteUntil, DAY},
     },
-    operations::{Recorded, recorded},
+    operations::{History, Recorded},
     words::{millis, recusal_reason},
 };
 use quorate::{
@@ -227,14 +227,21 @@ fn history(facts: &Facts) -> Vec<Change> {
 }
 
 /// Changes of primaries and operations, newest first. `read`: time since they were read.
-pub(crate) fn combined(
-    primaries: &[ChangeSummary],
-    operations: &[Operation],
-    read: Duration,
-    limit: usize,
-) -> Vec<Change> {
-    let age = |Age(micros): Age| millis(Duration::from_micros(u64::try_from(micros).unwrap_or(0)));
-    let shown = |change: &ChangeSummary| Change {
+fn combined(primaries: &[ChangeSummary], operations: &[Operation], read: Duration, limit: usize) -> Vec<Change> {
+    // Neither kind takes the place of the other.
+    let operations = changes_of_operations(History::of(operations), read).take(limit);
+    let mut all: Vec<Change> = changes_of_primaries(primaries, read).take(limit).chain(operations).collect();
+    all.sort_by_key(|change| change.age_ms);
+    all
+}
+
+fn age(Age(micros): Age) -> u64 {
+    millis(Duration::from_micros(u64::try_from(micros).unwrap_or(0)))
+}
+
+/// `read`: time since they were read.
+pub(crate) fn changes_of_primaries(primaries: &[ChangeSummary], read: Duration) -> impl Iterator<Item = Change> {
+    primaries.iter().map(move |change| Change {
         age_ms: age(change.last).saturating_add(millis(read)),
         took_ms: age(change.first).saturating_sub(age(change.last)),
         virtual_storage: change.virtual_storage.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -247,18 +254,16 @@ pub(crate) fn combined(
         supervisors: change.supervisors.iter().map(ToString::to_string).collect(),
         epoch: change.epoch.to_string(),
         operation: None,
-    };
-    let done = |Recorded { last, first, supervisor, record }: Recorded| Change {
+    })
+}
+
+/// `read`: time since they were read.
+pub(crate) fn changes_of_operations(history: History, read: Duration) -> impl Iterator<Item = Change> {
+    history.entries.into_iter().map(move |Recorded { last, first, supervisor, record }| Change {
         age_ms: age(last).saturating_add(millis(read)),
         took_ms: age(first).saturating_sub(age(last)),
         supervisors: vec![supervisor],
         operation: Some(record),
         ..Change::default()
-    };
-    // Neither kind takes the place of the other.
-    let primaries = primaries.iter().map(shown).take(limit);
-    let operations = recorded(operations).into_iter().map(done).take(limit);
-    let mut all: Vec<Change> = primaries.chain(operations).collect();
-    all.sort_by_key(|change| change.age_ms);
-    all
+    })
 }

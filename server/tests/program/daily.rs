@@ -112,6 +112,19 @@ fn a_zone_is_asked_about_and_drained_as_a_whole() {
     assert_eq!(cluster.interrupt(), Some(0));
 }
 
+#[test]
+fn the_history_of_a_repository_has_the_same_filters_in_every_output_format() {
+    let program = Program::start("", &[]);
+    let file = program.folder().path().join("list");
+    fs::write(&file, "path,primary\na.git,g1\n").unwrap();
+    assert_eq!(ask(&program, &["repo", "import", file.to_str().unwrap(), "--yes"]).0, 0);
+    for format in ["table", "tsv", "json", "jsonl"] {
+        let [earlier, later] =
+            ["--until", "--since"].map(|filter| answered(&program, &["history", "a.git", filter, "1h", "-o", format]));
+        assert!(!earlier.contains("g1") && later.contains("g1"), "{format}: {earlier}{later}");
+    }
+}
+
 /// `quorate events --run`, which ends with this value.
 struct Hook(Child);
 

@@ -5,7 +5,7 @@ use crate::rules::{
     ids::{RelativePath, RepositoryId, Storage, SupervisorName, VirtualStorage},
     time::Age,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum time between two changes of one group, in microseconds.
 const GAP: i64 = 10_000_000;
@@ -38,9 +38,7 @@ pub struct ChangeSummary {
 
 impl ChangeSummary {
     fn is_continued_by(&self, earlier: &ChangeSummary) -> bool {
-        (&self.virtual_storage, &self.previous, &self.why)
-            == (&earlier.virtual_storage, &earlier.previous, &earlier.why)
-            && earlier.last.0.saturating_sub(self.first.0) <= GAP
+        earlier.last.0.saturating_sub(self.first.0) <= GAP
     }
 
     fn add(&mut self, earlier: ChangeSummary) {
@@ -79,10 +77,17 @@ impl ChangeGroup {
 pub fn merge_groups(mut groups: Vec<ChangeGroup>) -> Vec<ChangeSummary> {
     groups.sort_by_key(|group| group.summary.last);
     let mut merged: Vec<ChangeGroup> = Vec::new();
+    // Of the entries with the same key only the last one can be continued, because the groups are in order of time.
+    let mut last = BTreeMap::new();
     for group in groups {
-        match merged.iter_mut().find(|later| later.summary.is_continued_by(&group.summary)) {
-            Some(later) => later.add(group),
-            None => merged.push(group),
+        let ChangeSummary { virtual_storage, previous, why, .. } = &group.summary;
+        let (next, key) = (merged.len(), (virtual_storage.clone(), previous.clone(), why.clone()));
+        let position = last.entry(key).or_insert(next);
+        if let Some(later) = merged.get_mut(*position).filter(|later| later.summary.is_continued_by(&group.summary)) {
+            later.add(group);
+        } else {
+            *position = next;
+            merged.push(group);
         }
     }
     merged.into_iter().map(|group| group.summary).collect()

@@ -5,7 +5,7 @@ pub(super) mod history;
 pub(super) mod incumbent;
 pub(super) mod shard;
 
-use super::{Answer, FailoverPause, StoredSettings};
+use super::{Answer, FailoverPause, StoredSettings, operations::is_before};
 use crate::rules::{
     election::{ElectionFacts, Incumbent, Target},
     epoch::{Epoch, Era, FactsVersion},
@@ -14,6 +14,7 @@ use crate::rules::{
 };
 use history::{HistoryPage, HistoryPosition};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Facts for elections, and their commits.
 pub trait ElectionStore: Send + Sync {
@@ -36,6 +37,21 @@ pub trait ElectionStore: Send + Sync {
     }
     /// Returns the last changes of a repository's primary, newest first, at most `limit` (1 to 1,000).
     fn primary_history(&self, repository: RepositoryId, limit: u32) -> Answer<'_, Vec<PrimaryChange>>;
+    /// The same for changes at least `until` ago. Default: those among the last 1,000.
+    fn primary_history_until(
+        &self,
+        repository: RepositoryId,
+        until: Duration,
+        limit: u32,
+    ) -> Answer<'_, Vec<PrimaryChange>> {
+        Box::pin(async move {
+            let all = self.primary_history(repository, 1_000).await?.into_iter();
+            Ok(all
+                .filter(|change| is_before(change.age, until))
+                .take(usize::try_from(limit).unwrap_or(usize::MAX))
+                .collect())
+        })
+    }
     /// Returns the changes of all repositories' primaries after a position, at most `limit` (1 to 1,000), or without a
     /// position only the current one. What is committed after a call is returned by a later one. An empty page means that
     /// there are no more changes yet. Takes no locks. `None` (default): the store has no such read.

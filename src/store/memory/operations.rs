@@ -8,7 +8,7 @@ use crate::rules::{
 };
 use crate::store::{
     Answer, Change, ChangeKind, ClusterEvent, EventKind, EventPage, FailoverPause, Maintenance, NewOperation,
-    Operation, OperationStore, Scope, StoreOp,
+    Operation, OperationSearch, OperationStore, Scope, StoreOp,
 };
 use std::time::Duration;
 
@@ -58,6 +58,12 @@ impl OperationStore for MemoryStore {
         let limit = usize::try_from(limit.clamp(1, 1_000)).unwrap_or(1_000);
         self.call(StoreOp::Operations, move |state| {
             state.operations.iter().rev().take(limit).map(|one| state.operation(one)).collect()
+        })
+    }
+
+    fn operations_search<'a>(&'a self, search: &'a OperationSearch) -> Answer<'a, Vec<Operation>> {
+        self.call(StoreOp::Operations, move |state| {
+            search.among(state.operations.iter().rev().map(|one| state.operation(one)))
         })
     }
 
@@ -134,7 +140,9 @@ impl OperationStore for MemoryStore {
 
     fn recent_events(&self, within: Duration) -> Answer<'_, Vec<ClusterEvent>> {
         self.call(StoreOp::Events, move |state| {
-            state.events_numbered().filter(|event| event.age <= Age::of(within)).collect()
+            let recent = state.events_numbered().filter(|event| event.age <= Age::of(within));
+            let mut recent: Vec<ClusterEvent> = recent.collect();
+            recent.split_off(recent.len().saturating_sub(1_000))
         })
     }
 }

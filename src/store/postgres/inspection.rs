@@ -9,7 +9,7 @@ use crate::rules::{
 use crate::store::{
     Answer, ChangedRepositories, ClusterDetails, FeedPosition, InspectionStore, ListedRepository, RepositorySearch,
     StoreOp, VacuumBlocker,
-    inspection::{CHANGES_MAX, ChangesRow, DetailsDoc, PlacementRow},
+    inspection::{CHANGES_MAX, ChangesRow, DetailsDoc, PlacementRow, RECENT_GROUPS},
     replication::millis,
     rows,
     statement::Statement,
@@ -72,6 +72,7 @@ FROM (
 const CHANGES: &str = "\
 WITH recent AS (
     SELECT * FROM primary_changes WHERE previous IS NOT NULL AND at > clock_timestamp() - $1 * interval '1 millisecond'
+      AND at <= CASE WHEN $3 = 0 THEN 'infinity' ELSE statement_timestamp() - $3 * interval '1 millisecond' END
     ORDER BY at DESC LIMIT $2
 )
 SELECT coalesce(json_agg(row), '[]')::text AS document FROM (
@@ -80,7 +81,7 @@ SELECT coalesce(json_agg(row), '[]')::text AS document FROM (
         max(c.epoch), CASE WHEN count(*) <= 100 THEN json_agg(DISTINCT c.repository_id) END) AS row
     FROM recent c LEFT JOIN repositories r USING (repository_id) LEFT JOIN decisions d ON d.id = c.decision
     GROUP BY r.virtual_storage, c.previous, d.why, floor(extract(epoch FROM c.at) / 10)
-    ORDER BY max(c.at) DESC LIMIT 1000) AS grouped";
+    ORDER BY max(c.at) DESC LIMIT $4) AS grouped";
 
 /// Everything whose snapshot is older than others' writes. The server hides from ordinary roles when a transaction of
 /// another role began, and before version 17 since when a slot is unused. These count if they are $2 transactions old. A
@@ -106,6 +107,19 @@ WHERE transactions > 0 AND coalesce(quorate_micros(open_for) >= $1, transactions
 ORDER BY transactions DESC LIMIT 1";
 /// With three supervisors at rest this takes about an hour. Reads are hardly slower before.
 const TRANSACTIONS_MIN: i64 = 10_000;
+
+impl PostgresStore {
+    fn grouped_changes(&self, within: Duration, until: Duration, groups: i64) -> Answer<'_, Vec<ChangeSummary>> {
+        let op = StoreOp::RecentChanges;
+        let limit = i64::try_from(CHANGES_MAX).unwrap_or(i64::MAX);
+        let read = Statement::new(CHANGES).bigint(millis(within)).bigint(limit).bigint(millis(until)).bigint(groups);
+        Box::pin(async move {
+            let changes = self.ask_within(op, self.options.count_timeout, read).await?;
+            let rows: Vec<ChangesRow> = rows::decode(op, &changes)?;
+            Ok(merge_groups(rows.into_iter().filter_map(ChangesRow::read).collect()))
+        })
+    }
+}
 
 impl InspectionStore for PostgresStore {
     fn vote_reasons_write<'a>(&'a self, voter: &'a Voter, reasons: &'a BTreeMap<NodeId, String>) -> Answer<'a, bool> {
@@ -134,14 +148,11 @@ impl InspectionStore for PostgresStore {
     }
 
     fn recent_changes(&self, within: Duration) -> Answer<'_, Vec<ChangeSummary>> {
-        let op = StoreOp::RecentChanges;
-        let limit = i64::try_from(CHANGES_MAX).unwrap_or(i64::MAX);
-        let read = Statement::new(CHANGES).bigint(millis(within)).bigint(limit);
-        Box::pin(async move {
-            let changes = self.ask_within(op, self.options.count_timeout, read).await?;
-            let rows: Vec<ChangesRow> = rows::decode(op, &changes)?;
-            Ok(merge_groups(rows.into_iter().filter_map(ChangesRow::read).collect()))
-        })
+        self.grouped_changes(within, Duration::ZERO, RECENT_GROUPS)
+    }
+
+    fn changes_between(&self, within: Duration, until: Duration) -> Answer<'_, Vec<ChangeSummary>> {
+        self.grouped_changes(within, until, i64::MAX)
     }
 
     fn vacuum_blocker(&self, open_for: Duration) -> Answer<'_, Option<VacuumBlocker>> {

@@ -39,16 +39,19 @@ const LAST: &str = concat!(
     " ORDER BY at DESC), '[]')::text AS document FROM (SELECT * FROM operations ORDER BY at DESC LIMIT $1) AS last"
 );
 
-/// The last operations within $2 milliseconds.
+/// The last operations between $2 and $3 milliseconds ago, that follow the one with id $4 and whose request contains $5.
 macro_rules! recent {
     ($condition:literal) => {
         concat!(
             "SELECT coalesce(json_agg(",
             operation!(),
-            " ORDER BY at DESC), '[]')::text AS document FROM (
-    SELECT * FROM operations WHERE at >= clock_timestamp() - $2 * interval '1 millisecond'",
+            " ORDER BY at DESC, id DESC), '[]')::text AS document FROM (
+    SELECT * FROM operations WHERE at >= statement_timestamp() - $2 * interval '1 millisecond'
+      AND at <= least((SELECT at FROM operations WHERE id = $4),
+                      CASE WHEN $3 = 0 THEN 'infinity' ELSE statement_timestamp() - $3 * interval '1 millisecond' END)
+      AND ($4 IS NULL OR (at, id) < ((SELECT at FROM operations WHERE id = $4), $4)) AND strpos(request, $5) > 0",
             $condition,
-            " ORDER BY at DESC LIMIT $1) AS last"
+            " ORDER BY at DESC, id DESC LIMIT $1) AS last"
         )
     };
 }
@@ -186,6 +189,8 @@ impl OperationStore for PostgresStore {
         let op = StoreOp::Operations;
         let sql = if search.records { RECENT } else { OF_OPERATORS };
         let read = Statement::new(sql).bigint(i64::from(search.limit.clamp(1, 1_000))).bigint(millis(search.within));
+        let read = read.bigint(millis(search.until)).optional_text(search.before.as_deref());
+        let read = read.text(search.containing.as_deref().unwrap_or_default());
         Box::pin(async move {
             let found: Vec<OperationRow> = rows::decode(op, &self.answer(op, read).await?)?;
             Ok(found.into_iter().map(Operation::from).collect())

@@ -12,7 +12,7 @@ use crate::{
     store::{
         Answer, ChangedRepositories, ClusterDetails, FeedPosition, InspectionStore, ListedRepository, RepositorySearch,
         StoreOp,
-        inspection::{CHANGES_MAX, ChangesRow, DetailsDoc, PlacementRow},
+        inspection::{CHANGES_MAX, ChangesRow, DetailsDoc, PlacementRow, RECENT_GROUPS},
         replication::millis,
     },
 };
@@ -57,16 +57,29 @@ const PLACEMENTS: &str = concat!(
 const CHANGES: &str = concat!(
     "WITH now(ms) AS (SELECT ",
     now!(),
-    "), recent AS (SELECT c.* FROM primary_changes AS c, now WHERE c.at > now.ms - ?1 ORDER BY c.at DESC LIMIT ?2), ",
+    "), recent AS (SELECT c.* FROM primary_changes AS c, now WHERE c.at > now.ms - ?1 ",
+    "AND (?3 = 0 OR c.at <= now.ms - ?3) ORDER BY c.at DESC LIMIT ?2), ",
     "grouped AS (SELECT json_array(r.virtual_storage, c.previous, json(json_group_array(DISTINCT c.current)), d.why, ",
     "json(json_group_array(DISTINCT d.supervisor)), count(*), min(r.relative_path), ",
     "((SELECT ms FROM now) - min(c.at)) * 1000, ((SELECT ms FROM now) - max(c.at)) * 1000, max(c.epoch), ",
     "CASE WHEN count(*) <= 100 THEN json(json_group_array(DISTINCT c.repository_id)) END) AS document ",
     "FROM recent AS c LEFT JOIN repositories AS r ON r.repository_id = c.repository_id ",
     "LEFT JOIN decisions AS d ON d.id = c.decision WHERE c.previous IS NOT NULL ",
-    "GROUP BY r.virtual_storage, c.previous, d.why, c.at / 10000 ORDER BY max(c.at) DESC LIMIT 1000) ",
+    "GROUP BY r.virtual_storage, c.previous, d.why, c.at / 10000 ORDER BY max(c.at) DESC LIMIT ?4) ",
     "SELECT json_group_array(json(document)) AS document FROM grouped"
 );
+
+impl SqliteStore {
+    fn grouped_changes(&self, within: Duration, until: Duration, groups: i64) -> Answer<'_, Vec<ChangeSummary>> {
+        let op = StoreOp::RecentChanges;
+        let (within, limit) = (millis(within), i64::try_from(CHANGES_MAX).unwrap_or(i64::MAX));
+        Box::pin(self.count(op, move |connection| {
+            let read = Statement::new(CHANGES).bigint(within).bigint(limit).bigint(millis(until)).bigint(groups);
+            let rows: Vec<ChangesRow> = document(connection, op, read)?;
+            Ok(merge_groups(rows.into_iter().filter_map(ChangesRow::read).collect()))
+        }))
+    }
+}
 
 impl InspectionStore for SqliteStore {
     fn vote_reasons_write<'a>(&'a self, voter: &'a Voter, reasons: &'a BTreeMap<NodeId, String>) -> Answer<'a, bool> {
@@ -102,13 +115,11 @@ impl InspectionStore for SqliteStore {
     }
 
     fn recent_changes(&self, within: Duration) -> Answer<'_, Vec<ChangeSummary>> {
-        let op = StoreOp::RecentChanges;
-        let (within, limit) = (millis(within), i64::try_from(CHANGES_MAX).unwrap_or(i64::MAX));
-        Box::pin(self.count(op, move |connection| {
-            let read = Statement::new(CHANGES).bigint(within).bigint(limit);
-            let rows: Vec<ChangesRow> = document(connection, op, read)?;
-            Ok(merge_groups(rows.into_iter().filter_map(ChangesRow::read).collect()))
-        }))
+        self.grouped_changes(within, Duration::ZERO, RECENT_GROUPS)
+    }
+
+    fn changes_between(&self, within: Duration, until: Duration) -> Answer<'_, Vec<ChangeSummary>> {
+        self.grouped_changes(within, until, i64::MAX)
     }
 
     fn repositories_changed<'a>(&'a self, since: Option<&'a FeedPosition>) -> Answer<'a, Option<ChangedRepositories>> {

@@ -37,7 +37,7 @@ const LAST: &str = concat!(
     operation!(),
     " AS document FROM operations ORDER BY at DESC, rowid DESC LIMIT ?1)"
 );
-/// The last operations within ?2 milliseconds.
+/// The last operations between ?2 and ?3 milliseconds ago, that follow the one with id ?4 and whose request contains ?5.
 macro_rules! recent {
     ($condition:literal) => {
         concat!(
@@ -45,7 +45,10 @@ macro_rules! recent {
             operation!(),
             " AS document FROM operations WHERE at >= ",
             now!(),
-            " - ?2",
+            " - ?2 AND at <= min(COALESCE((SELECT at FROM operations WHERE id = ?4), 1e18), IIF(?3 = 0, 1e18, ",
+            now!(),
+            " - ?3)) AND (?4 IS NULL OR (at, rowid) < (SELECT at, rowid FROM operations WHERE id = ?4)) ",
+            "AND instr(request, ?5) > 0",
             $condition,
             " ORDER BY at DESC, rowid DESC LIMIT ?1)"
         )
@@ -176,6 +179,8 @@ impl OperationStore for SqliteStore {
         let op = StoreOp::Operations;
         let sql = if search.records { RECENT } else { OF_OPERATORS };
         let read = Statement::new(sql).bigint(i64::from(search.limit.clamp(1, 1_000))).bigint(millis(search.within));
+        let read = read.bigint(millis(search.until)).optional_text(search.before.as_deref());
+        let read = read.text(search.containing.as_deref().unwrap_or_default());
         self.read(op, move |connection| {
             let found: Vec<OperationRow> = document(connection, op, read)?;
             Ok(found.into_iter().map(Operation::from).collect())

@@ -7,7 +7,6 @@ use super::super::{
     print::{Printer, Rows, decode, note},
 };
 use super::encoded;
-use hyper::body::Bytes;
 use jiff::{Timestamp, ZonedDateTime, civil::DateTime, tz::TimeZone};
 use quorate_server::{
     model::{Answer, Change, FullChange, PrimaryChange, Verdict},
@@ -18,6 +17,8 @@ use std::time::Duration;
 
 /// Maximum number of changes in an answer.
 const LISTED_MAX: usize = 1_000;
+/// The same for one repository, without `--since` and `--until`.
+const OF_REPOSITORY_MAX: usize = 100;
 
 /// As in `g1 → g2`.
 fn moved(from: Option<&String>, to: Option<&String>, otherwise: &str) -> String {
@@ -133,11 +134,20 @@ pub(super) async fn history(
     Ok(Exit::Well)
 }
 
-pub(super) fn changes(answer: &Bytes, wanted: &HistoryArguments, printer: &Printer) -> Result<Exit, Trouble> {
-    let is_wanted = |change: &&PrimaryChange| {
-        let age = Duration::from_millis(change.age_ms);
-        wanted.since.is_none_or(|since| age <= since) && wanted.until.is_none_or(|until| age >= until)
-    };
+/// The changes of one repository. `of`: the part of the query that names it.
+pub(super) async fn changes(
+    of: &str,
+    HistoryArguments { since, until, .. }: &HistoryArguments,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Trouble> {
+    if since.zip(*until).is_some_and(|(since, until)| until >= since) {
+        return Err(Trouble::new(Exit::Usage, "--until is not allowed: it must be later than --since"));
+    }
+    let times = [("since_ms", since), ("until_ms", until)];
+    let times: String =
+        times.iter().filter_map(|(name, time)| Some(format!("&{name}={}", millis((**time)?)))).collect();
+    let answer = client.get(&format!("history?{of}{times}")).await?;
     let row = |change: &PrimaryChange| {
         vec![
             printer.duration(change.age_ms),
@@ -149,10 +159,12 @@ pub(super) fn changes(answer: &Bytes, wanted: &HistoryArguments, printer: &Print
     };
     let header = vec!["AGO", "PRIMARY", "REASON", "SUPERVISOR", "EPOCH"];
     let rows = |answer: &Answer<Vec<PrimaryChange>>| {
-        let wanted: Vec<&PrimaryChange> = answer.data.iter().filter(is_wanted).collect();
-        let rows = Rows { header, rows: wanted.iter().map(|change| row(change)).collect() };
-        with_times(rows, wanted.iter().map(|change| change.age_ms), printer)
+        let rows = Rows { header, rows: answer.data.iter().map(row).collect() };
+        with_times(rows, answer.data.iter().map(|change| change.age_ms), printer)
     };
-    printer.answer(answer, rows, |_, table| table)?;
+    let limit = if times.is_empty() { OF_REPOSITORY_MAX } else { LISTED_MAX };
+    if printer.answer(&answer, rows, |_, table| table)?.data.len() >= limit {
+        note(&format!("these are the last {}; --until lists earlier ones", count(limit as u64, "change", "changes")));
+    }
     Ok(Exit::Well)
 }

@@ -97,7 +97,7 @@ async fn read(command: &Command, client: &Client, printer: &Printer) -> Result<E
         Command::History(wanted) => {
             let HistoryArguments { path, id, virtual_storage, .. } = wanted.clone();
             let of = query(&RepositoryArguments { path, id, virtual_storage });
-            history::changes(&client.get(&format!("history?{of}")).await?, wanted, printer)
+            history::changes(&of, wanted, client, printer).await
         }
         Command::Dataloss { state, virtual_storage, .. } => {
             repositories::dataloss(client, printer, (*state).into(), virtual_storage.clone()).await

@@ -9,8 +9,9 @@ use crate::store::memory::{
 };
 use crate::store::{
     Answer, CasOutcome, ElectionSnapshot, ElectionStore, FailoverPause, HistoryPage, HistoryPosition, PrimaryChange,
-    PrimaryChanged, Proposal, StoreOp, Target, election::history::EpochPosition,
+    PrimaryChanged, Proposal, StoreOp, Target, election::history::EpochPosition, operations::is_before,
 };
+use std::time::Duration;
 
 impl ElectionStore for MemoryStore {
     fn election_facts<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<ElectionSnapshot>> {
@@ -32,8 +33,18 @@ impl ElectionStore for MemoryStore {
     }
 
     fn primary_history(&self, repository: RepositoryId, limit: u32) -> Answer<'_, Vec<PrimaryChange>> {
+        self.primary_history_until(repository, Duration::ZERO, limit)
+    }
+
+    fn primary_history_until(
+        &self,
+        repository: RepositoryId,
+        until: Duration,
+        limit: u32,
+    ) -> Answer<'_, Vec<PrimaryChange>> {
         self.call(StoreOp::PrimaryHistory, move |state| {
-            state.history(state.changes.iter().filter(|(id, _)| *id == repository).map(|(_, change)| change), limit)
+            let own = state.changes.iter().filter(|(id, _)| *id == repository).map(|(_, change)| change);
+            state.history(own.filter(|change| is_before(state.age(change.at), until)), limit)
         })
     }
 

@@ -8,17 +8,20 @@ use super::PostgresStore;
 use crate::rules::{election::Incumbent, epoch::Epoch, ids::RepositoryId};
 use crate::store::{
     Answer, CasOutcome, ElectionSnapshot, ElectionStore, FailoverPause, HistoryPage, HistoryPosition, PrimaryChange,
-    Proposal, StoreOp, Target, election::incumbent::IncumbentRow, rows::ChangeDoc, statement::Statement,
+    Proposal, StoreOp, Target, election::incumbent::IncumbentRow, replication::millis, rows::ChangeDoc,
+    statement::Statement,
 };
 use facts::FactsRow;
-use std::sync::atomic::Ordering;
+use std::{sync::atomic::Ordering, time::Duration};
 
 const HISTORY: &str = "\
 SELECT coalesce(json_agg(json_build_object(
     'epoch', c.epoch, 'previous', c.previous, 'current', c.current,
     'age', quorate_micros(statement_timestamp() - c.at),
     'why', d.why, 'supervisor', d.supervisor, 'evidence', d.evidence) ORDER BY c.epoch DESC), '[]')::text AS document
-FROM (SELECT * FROM primary_changes WHERE repository_id = $1 ORDER BY epoch DESC LIMIT $2) c
+FROM (SELECT * FROM primary_changes WHERE repository_id = $1
+        AND ($3 = 0 OR at <= statement_timestamp() - $3 * interval '1 millisecond')
+      ORDER BY epoch DESC LIMIT $2) c
 LEFT JOIN decisions d ON d.id = c.decision";
 
 impl ElectionStore for PostgresStore {
@@ -74,7 +77,17 @@ impl ElectionStore for PostgresStore {
     }
 
     fn primary_history(&self, repository: RepositoryId, limit: u32) -> Answer<'_, Vec<PrimaryChange>> {
+        self.primary_history_until(repository, Duration::ZERO, limit)
+    }
+
+    fn primary_history_until(
+        &self,
+        repository: RepositoryId,
+        until: Duration,
+        limit: u32,
+    ) -> Answer<'_, Vec<PrimaryChange>> {
         let read = Statement::new(HISTORY).bigint(repository.0).bigint(i64::from(limit.clamp(1, 1_000)));
+        let read = read.bigint(millis(until));
         Box::pin(async move {
             let changes: Vec<ChangeDoc> = self.document(StoreOp::PrimaryHistory, read).await?;
             Ok(changes.into_iter().map(PrimaryChange::from).collect())

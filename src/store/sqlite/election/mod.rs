@@ -21,11 +21,12 @@ use crate::{
     store::{
         Answer, CasOutcome, ElectionSnapshot, ElectionStore, FailoverPause, HistoryPage, HistoryPosition,
         PrimaryChange, Proposal, StoreOp, Target, commit_rules::CommitContext, election::incumbent::IncumbentRow,
-        election::raw_epoch, rows,
+        election::raw_epoch, replication::millis, rows,
     },
 };
 use diesel::{OptionalExtension, RunQueryDsl, SqliteConnection};
 use serde::Deserialize;
+use std::time::Duration;
 
 /// The facts of one repository, found by id or by path. Every part is an index lookup on the repository or its few
 /// storages, so the cost does not depend on the number of nodes; only `supervisors` is read whole.
@@ -151,7 +152,8 @@ fn compare_and_set(connection: &mut SqliteConnection, proposal: &Proposal) -> Re
 const HISTORY: &str = concat!(
     "WITH now(ms) AS (SELECT ",
     now!(),
-    "), newest AS (SELECT * FROM primary_changes WHERE repository_id = ?1 ORDER BY epoch DESC LIMIT ?2) ",
+    "), newest AS (SELECT * FROM primary_changes WHERE repository_id = ?1 ",
+    "AND (?3 = 0 OR at <= (SELECT ms FROM now) - ?3) ORDER BY epoch DESC LIMIT ?2) ",
     "SELECT json_group_array(json_object('epoch', c.epoch, 'previous', c.previous, 'current', c.current, ",
     "'age', (now.ms - c.at) * 1000, 'why', d.why, 'supervisor', d.supervisor, 'evidence', d.evidence) ",
     "ORDER BY c.epoch DESC) AS document FROM now, newest AS c LEFT JOIN decisions AS d ON d.id = c.decision"
@@ -185,9 +187,19 @@ impl ElectionStore for SqliteStore {
     }
 
     fn primary_history(&self, repository: RepositoryId, limit: u32) -> Answer<'_, Vec<PrimaryChange>> {
+        self.primary_history_until(repository, Duration::ZERO, limit)
+    }
+
+    fn primary_history_until(
+        &self,
+        repository: RepositoryId,
+        until: Duration,
+        limit: u32,
+    ) -> Answer<'_, Vec<PrimaryChange>> {
         let op = StoreOp::PrimaryHistory;
         self.read(op, move |connection| {
             let read = Statement::new(HISTORY).bigint(repository.0).bigint(i64::from(limit.clamp(1, 1_000)));
+            let read = read.bigint(millis(until));
             let changes: Vec<rows::ChangeDoc> = document(connection, op, read)?;
             Ok(changes.into_iter().map(PrimaryChange::from).collect())
         })

@@ -1,27 +1,27 @@
 //! What changed: primaries, nodes, and what operators did.
 
+mod search;
+
 use super::{Api, Refusal, json};
 use crate::{
     access::Role,
-    model::{Change, FullChange, HistoryKind, Lookup, PrimaryChange, Verdict},
-    observer::facts::DAY,
-    overview::combined,
-    words::{millis, quoted},
+    model::{Change, FullChange, HistoryKind, Lookup, PrimaryChange},
+    words::millis,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use jiff::{SignedDuration, Timestamp};
 use quorate::{
     Error, Supervisor,
     rules::{election::Target, time::Age},
-    store::{self, ClusterEvent, EventKind, OperationSearch},
+    store,
 };
 use serde::Deserialize;
 use std::time::Duration;
 
-/// Number of changes of one repository that are returned.
+/// Number of changes of one repository that are returned without a time.
 const CHANGES: u32 = 100;
-/// Maximum number of changes of all repositories, and of operations.
-const LISTED_MAX: u32 = 1_000;
+/// Maximum number of entries in a response.
+const LISTED_MAX: usize = 1_000;
 /// How long changes of primaries and nodes are kept, and operations.
 const KEPT: Duration = Duration::from_secs(365 * 86_400);
 
@@ -47,7 +47,7 @@ pub(super) fn at(age_ms: u64) -> String {
     at.strftime("%FT%TZ").to_string()
 }
 
-/// Which changes to return. With a repository the other fields have no effect.
+/// Which changes to return. With a repository `type` and `node` have no effect.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Wanted {
@@ -78,9 +78,9 @@ pub(super) async fn history<C: Clone + Send + Sync + 'static>(
     let wanted = wanted.into_inner();
     if wanted.id.is_some() || wanted.path.is_some() {
         api.admit(&request, Role::Viewer)?;
-        let Wanted { id, path, virtual_storage, .. } = wanted;
+        let (id, path, virtual_storage) = (wanted.id, wanted.path.clone(), wanted.virtual_storage.clone());
         let target = Lookup { id, path, virtual_storage, latest: false }.target(&api.supervisor)?;
-        return api.read(move |supervisor| async move { of_repository(&supervisor, &target).await }).await;
+        return api.read(move |supervisor| async move { of_repository(&supervisor, &target, &wanted).await }).await;
     }
     let is_default = wanted.since_ms.is_none() && wanted.until_ms.is_none() && wanted.kind.is_none();
     if is_default && wanted.node.is_none() {
@@ -92,81 +92,29 @@ pub(super) async fn history<C: Clone + Send + Sync + 'static>(
     if wanted.since_ms.is_some_and(|since| Duration::from_millis(since) > KEPT) {
         return Err(Refusal::invalid("since_ms is not allowed: it must be at most 365 days"));
     }
-    api.read(move |supervisor| async move { of_cluster(&supervisor, &wanted).await }).await
+    api.read_or_refuse(move |supervisor| async move { search::of_cluster(&supervisor, &wanted).await }).await
 }
 
 async fn of_repository<C: Clone + Send + Sync + 'static>(
     at: &Supervisor<C>,
     target: &Target,
+    wanted: &Wanted,
 ) -> Result<Vec<PrimaryChange>, Error> {
     let repository = match target {
         Target::Id(id) => *id,
         Target::Path(..) => at.repository(target).await?.facts.repository,
     };
-    let changes = at.primary_history(repository, CHANGES).await?;
+    let limit = if wanted.since_ms.or(wanted.until_ms).is_some() { LISTED_MAX as u32 } else { CHANGES };
+    let changes = at.primary_history_until(repository, wanted.until(), limit).await?;
     if changes.is_empty() {
         // Fails if this id never existed.
         at.repository(&Target::Id(repository)).await?;
     }
-    Ok(changes.iter().map(change).collect())
-}
-
-async fn of_cluster<C: Clone + Send + Sync + 'static>(
-    at: &Supervisor<C>,
-    wanted: &Wanted,
-) -> Result<Vec<FullChange>, Error> {
-    let within = wanted.since_ms.map_or(DAY, Duration::from_millis);
-    let is_wanted = |kind: HistoryKind| match wanted.kind {
-        // An application may create thousands of repositories.
-        None => kind != HistoryKind::Repository,
-        Some(wanted) => wanted == kind,
-    };
-    let primaries = if is_wanted(HistoryKind::Failover) { at.recent_changes(within).await? } else { Vec::new() };
-    let search = OperationSearch::new(within, LISTED_MAX);
-    let operations = match (is_wanted(HistoryKind::Repository), is_wanted(HistoryKind::Operation)) {
-        (true, _) => at.operations_search(&search).await?,
-        (false, true) => at.operations_search(&search.without_records()).await?,
-        (false, false) => Vec::new(),
-    };
-    let events = if is_wanted(HistoryKind::Node) { at.recent_events(within).await? } else { Vec::new() };
-    let changes = combined(&primaries, &operations, Duration::ZERO, LISTED_MAX as usize).into_iter().map(described);
-    let mut all: Vec<FullChange> = changes.chain(events.into_iter().filter_map(verdict)).collect();
-    all.retain(|one| {
-        is_wanted(one.kind)
-            && one.change.age_ms >= wanted.until_ms.unwrap_or(0)
-            && wanted.node.as_ref().is_none_or(|node| concerns(one, node))
-    });
-    all.sort_by_key(|one| one.change.age_ms);
-    all.truncate(LISTED_MAX as usize);
-    Ok(all)
+    Ok(changes.iter().map(change).filter(|one| wanted.since_ms.is_none_or(|since| one.age_ms <= since)).collect())
 }
 
 fn described(change: Change) -> FullChange {
-    let kind = match &change.operation {
-        Some(operation) if operation.command.starts_with("repo ") => HistoryKind::Repository,
-        Some(_) => HistoryKind::Operation,
-        None => HistoryKind::Failover,
-    };
+    let kind = change.operation.as_ref().map_or(HistoryKind::Failover, |operation| search::kind_of(&operation.command));
     let at = at(change.age_ms);
     FullChange::new(change, at, kind)
-}
-
-/// A verdict about a node. Pauses are among the operations.
-fn verdict(event: ClusterEvent) -> Option<FullChange> {
-    let EventKind::Node { node, is_healthy } = event.what else { return None };
-    let change =
-        Change { age_ms: age_ms(event.age), virtual_storage: node.virtual_storage.to_string(), ..Change::default() };
-    let verdict = if is_healthy { Verdict::Healthy } else { Verdict::Unhealthy };
-    let at = at(change.age_ms);
-    Some(FullChange::new(change, at, HistoryKind::Node).of_node(node.storage.to_string(), verdict))
-}
-
-/// Whether a change is about a node, or moved primaries from or to it.
-fn concerns(one: &FullChange, node: &String) -> bool {
-    let change = &one.change;
-    let is_named = |command: &str| command.split(' ').any(|word| word == quoted(node));
-    one.node.as_ref() == Some(node)
-        || change.from.as_ref() == Some(node)
-        || change.targets.contains(node)
-        || change.operation.as_ref().is_some_and(|operation| is_named(&operation.command))
 }
