@@ -8,6 +8,8 @@ mod daily;
 mod drills;
 #[path = "program/exit_codes.rs"]
 mod exit_codes;
+#[path = "program/hooks.rs"]
+mod hooks;
 #[path = "program/import.rs"]
 mod import;
 #[path = "../../tests/support/postgres.rs"]

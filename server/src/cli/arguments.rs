@@ -230,6 +230,9 @@ pub(crate) enum Command {
         #[arg(long, value_name = "FILE", requires = "run")]
         position: Option<PathBuf>,
     },
+    /// Started by `events --run`: ends its program when that command ends
+    #[command(hide = true)]
+    HookWatchdog,
     #[command(flatten)]
     Change(ChangeCommand),
     /// Work on a configuration file, without a supervisor

@@ -79,6 +79,7 @@ pub(crate) fn run() -> ExitCode {
         Command::Events { run: Some(program), position: Some(position) } => {
             ask(async { hook::run(&program, &position, &Client::new(&connection)?).await })
         }
+        Command::HookWatchdog => ask(hook::watchdog()),
         Command::Events { .. } => {
             ask(async { events::follow(&Client::new(&connection)?, &Printer::new(output)).await })
         }

@@ -1,12 +1,7 @@
 //! What operators and scripts do on an ordinary day.
 
-use crate::process::{Cluster, PROGRAM, Program, ask, run, until, with};
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use crate::process::{Cluster, Program, ask, run, until, with};
+use std::fs;
 
 pub(crate) fn well(cluster: &Cluster, arguments: &[&str]) -> String {
     let (code, said, errors) = cluster.ask(arguments);
@@ -123,79 +118,4 @@ fn the_history_of_a_repository_has_the_same_filters_in_every_output_format() {
             ["--until", "--since"].map(|filter| answered(&program, &["history", "a.git", filter, "1h", "-o", format]));
         assert!(!earlier.contains("g1") && later.contains("g1"), "{format}: {earlier}{later}");
     }
-}
-
-/// `quorate events --run`, which ends with this value.
-struct Hook(Child);
-
-impl Hook {
-    fn start(program: &Path, position: &Path, server: &str) -> Hook {
-        let mut command = Command::new(PROGRAM);
-        command.args(["events", "--run"]).arg(program).arg("--position").arg(position).env("QUORATE_SERVER", server);
-        Hook(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for Hook {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-#[test]
-fn a_program_is_run_for_each_change_also_for_those_while_it_was_stopped() {
-    let program = Program::start("", &[]);
-    let folder = program.folder();
-    let [script, position, seen, failed] = ["hook", "position", "seen", "failed"].map(|name| folder.path().join(name));
-    // It fails once, and gets the same change again.
-    let text = format!(
-        "#!/bin/sh\nif [ ! -e {failed} ]; then touch {failed}; exit 1; fi\ncat >> {seen}\n",
-        failed = failed.display(),
-        seen = seen.display()
-    );
-    fs::write(&script, text).unwrap();
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    let server = program.socket().display().to_string();
-    // A change may arrive twice if the hook is killed just after the program has ended. Only a pause that began says until when.
-    let arrived = |begins: bool| {
-        let text = fs::read_to_string(&seen).unwrap_or_default();
-        text.lines().any(|line| line.contains("\"what\":\"pause\"") && line.contains("\"until\"") == begins)
-    };
-    let operate = |arguments: &[&str]| {
-        let (code, said, errors) = with(&[("QUORATE_SERVER", &server)], arguments);
-        assert_eq!(code, 0, "{said}{errors}");
-    };
-    let hook = Hook::start(&script, &position, &server);
-    until("it knows where it begins", || fs::read_to_string(&position).is_ok_and(|text| text.contains('{')));
-    let run = ["events", "--run", script.to_str().unwrap(), "--position", position.to_str().unwrap()];
-    let (code, _, errors) = with(&[("QUORATE_SERVER", &server)], &run);
-    assert!(code == 2 && errors.contains("another"), "two would run it twice: {errors}");
-    operate(&["pause", "--for", "1h", "--yes"]);
-    until("the change arrives at the second attempt", || arrived(true) && failed.exists());
-    drop(hook);
-    operate(&["resume", "--yes"]);
-    let _hook = Hook::start(&script, &position, &server);
-    until("the change of the time between arrives", || arrived(false));
-}
-
-#[test]
-fn a_program_learns_that_a_node_is_down_before_the_primaries_that_left_it() {
-    let cluster = Cluster::start();
-    let primary = well(&cluster, &["primary", "group/busy.git"]);
-    let folder = tempfile::tempdir().unwrap();
-    let [script, position, seen] = ["hook", "position", "seen"].map(|name| folder.path().join(name));
-    fs::write(&script, format!("#!/bin/sh\ncat >> {}\n", seen.display())).unwrap();
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    let _hook = Hook::start(&script, &position, &cluster.servers());
-    until("it knows where it begins", || fs::read_to_string(&position).is_ok_and(|text| text.contains('{')));
-    assert!(cluster.kill_node(primary.split(' ').next().unwrap()));
-    let order = || {
-        let text = fs::read_to_string(&seen).unwrap_or_default();
-        (text.find("\"what\":\"node\""), text.find("\"what\":\"primary\""))
-    };
-    until("both are reported", || matches!(order(), (Some(_), Some(_))));
-    let (node, moved) = order();
-    assert!(node < moved, "{node:?} {moved:?}");
-    assert_eq!(cluster.interrupt(), Some(0));
 }
