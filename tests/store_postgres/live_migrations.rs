@@ -101,6 +101,59 @@ async fn praefects_write_and_are_notified_during_the_adoption_and_the_way_back()
     }
 }
 
+/// Each writer uses one table, and the other one in the same transaction, as Praefect's statements do.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_gets_its_locks_while_writers_of_either_order_never_pause() {
+    const REPLICAS: &str = "UPDATE storage_repositories SET verified_at = now() WHERE false";
+    const REPOSITORIES: &str = "UPDATE repositories SET replica_path = relative_path WHERE false";
+    for replicas_first in [8, 4, 0] {
+        let (url, is_over) = (left_by_a_praefect().await, Arc::new(AtomicBool::new(false)));
+        let mut writers = Vec::new();
+        for writer in 0..8 {
+            let order = if writer < replicas_first { [REPLICAS, REPOSITORIES] } else { [REPOSITORIES, REPLICAS] };
+            // The time of a commit, which a test's database does not spend on the disk.
+            let write = format!("{}; SELECT pg_sleep(0.005)", order.join("; "));
+            let (client, is_over) = (raw(&url).await, Arc::clone(&is_over));
+            writers.push(tokio::spawn(async move {
+                while !is_over.load(Ordering::Relaxed) {
+                    client.batch_execute(&write).await.unwrap();
+                }
+            }));
+        }
+        restore(&url).await.unwrap();
+        is_over.store(true, Ordering::Relaxed);
+        for writer in writers {
+            writer.await.expect("no statement fails");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_migration_without_its_locks_blames_a_transaction_only_if_it_is_long() {
+    const READ: &str = "BEGIN; SELECT FROM storage_repositories";
+    let url = left_by_a_praefect().await;
+    let (mut holder, mut next) = (raw(&url).await, raw(&url).await);
+    let database = url.rsplit('/').next().unwrap();
+    holder.batch_execute(&format!("ALTER DATABASE {database} SET quorate.migration_wait = '6s'")).await.unwrap();
+    let refusal = async || PostgresStore::connect(&url, PostgresOptions::default()).await.unwrap_err().to_string();
+    let process: i32 = holder.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
+    holder.batch_execute(READ).await.unwrap();
+    let long = refusal().await;
+    assert!(long.contains("storage_repositories") && long.contains(&format!("process {process}")), "{long}");
+    let overlapping = async {
+        loop {
+            next.batch_execute(READ).await.unwrap();
+            holder.batch_execute("COMMIT").await.unwrap();
+            std::mem::swap(&mut holder, &mut next);
+        }
+    };
+    let busy = tokio::select! {
+        busy = refusal() => busy,
+        () = overlapping => unreachable!(),
+    };
+    assert!(busy.contains("never free at the same time") && !busy.contains("long transaction"), "{busy}");
+}
+
 #[tokio::test]
 async fn a_database_in_use_or_without_a_praefect_is_not_given_back() {
     let own = Fixture::new().await;

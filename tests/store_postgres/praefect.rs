@@ -31,21 +31,20 @@ SELECT CASE WHEN e.repository_id IS NOT NULL THEN e."primary" WHEN reread.reposi
 FROM repositories r LEFT JOIN reread USING (repository_id) LEFT JOIN election e USING (repository_id)
 WHERE r.repository_id = $1"#;
 
+/// Locks the table of replicas before that of repositories, and the repository's row before the replicas' rows.
 const INCREMENT: &str = "
-WITH held AS (
-    SELECT repository_id, generation FROM repositories WHERE repository_id = $1 FOR UPDATE
-), current AS (
-    SELECT sr.repository_id, sr.storage FROM storage_repositories sr
-    JOIN held ON held.repository_id = sr.repository_id AND held.generation = sr.generation
-    WHERE sr.storage = ANY ($2::text[]) FOR UPDATE OF sr
-), moved AS (
-    UPDATE storage_repositories sr SET generation = sr.generation + 1 FROM current
+WITH moved AS (
+    UPDATE storage_repositories sr SET generation = sr.generation + 1 FROM (
+        SELECT s.repository_id, s.storage
+        FROM (SELECT repository_id, generation FROM repositories WHERE repository_id = $1 FOR UPDATE) held
+        JOIN storage_repositories s ON held.repository_id = s.repository_id AND held.generation = s.generation
+        WHERE s.storage = ANY ($2::text[]) FOR UPDATE OF s) current
     WHERE sr.repository_id = current.repository_id AND sr.storage = current.storage RETURNING sr.repository_id
 ), raised AS (
     UPDATE repositories SET generation = generation + 1
     WHERE repository_id IN (SELECT repository_id FROM moved) RETURNING generation
 )
-SELECT EXISTS (SELECT FROM held), (SELECT generation FROM raised)";
+SELECT EXISTS (SELECT FROM repositories WHERE repository_id = $1), (SELECT generation FROM raised)";
 
 const SET_GENERATION: &str = "
 WITH raised AS (

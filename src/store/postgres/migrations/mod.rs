@@ -30,6 +30,7 @@ use diesel_async::{
 };
 use diesel_migrations::{EmbeddedMigrations, MigrationHarness, embed_migrations};
 use std::{collections::BTreeSet, time::Duration};
+use tokio::sync::oneshot;
 
 const MIGRATIONS: EmbeddedMigrations = embed_migrations!("migrations/postgres/tables");
 /// The first migration. Without it, another application created the existing tables.
@@ -38,6 +39,8 @@ const FIRST: &str = "2026-11-23-000001_praefect";
 const STEP_LIMIT: Duration = Duration::from_secs(60);
 /// Time limit for all steps.
 const LIMIT: Duration = Duration::from_secs(180);
+/// How long a migration waits for its locks before a second session helps. Most get them at once.
+const GATE_DELAY: Duration = Duration::from_millis(500);
 
 /// Known migrations and those in the database.
 struct SchemaStatus {
@@ -102,13 +105,13 @@ async fn migrate(address: &Address, options: &PostgresOptions, adopts: bool) -> 
         create(&mut session, &address.schema).await?;
         adopt::check(&mut session, &address.schema).await?;
     }
-    run(session, address.schema.search_path("SET LOCAL"), apply).await
+    run(session, address, options, apply).await
 }
 
 /// Reverts all migrations except the first, whose tables belong to Praefect.
 pub(super) async fn revert(address: &Address, options: &PostgresOptions) -> Result<(), StoreError> {
     let session = address.establish(&long_limits(options)).await?;
-    run(session, address.schema.search_path("SET LOCAL"), |within| {
+    run(session, address, options, |within| {
         SimpleConnection::batch_execute(within, live::CHECK_REVERT)?;
         SimpleConnection::batch_execute(within, functions::REMOVE)?;
         while within.applied_migrations()?.len() > 1 {
@@ -154,19 +157,36 @@ fn apply(within: &mut Wrapped) -> diesel::migration::Result<()> {
     Ok(())
 }
 
-/// Changes the schema in one transaction, which starts with `settings` and the locks.
+/// Helps a migration to get its locks beside busy writers. Without this session the migration goes on trying alone, so errors
+/// only end the help.
+async fn gate(address: &Address, options: &PostgresOptions) {
+    tokio::time::sleep(GATE_DELAY).await;
+    let Ok(mut session) = address.establish(&long_limits(options)).await else { return };
+    let statement = format!("{}; {}", address.schema.search_path("SET LOCAL"), live::gate());
+    while session.connection.batch_execute(&statement).await.is_ok() {}
+}
+
+/// Changes the schema in one transaction, which starts with the locks.
 async fn run(
     session: Session,
-    settings: String,
+    address: &Address,
+    options: &PostgresOptions,
     change: fn(&mut Wrapped) -> diesel::migration::Result<()>,
 ) -> Result<(), StoreError> {
     let Session { connection, observed, driver: _driver } = session;
+    let settings = address.schema.search_path("SET LOCAL");
+    let (locking, locked) = oneshot::channel::<()>();
     let ran = tokio::task::spawn_blocking(move || {
         Wrapped::from(connection).transaction(|within| {
             SimpleConnection::batch_execute(within, &format!("{settings}; {}", live::before()))?;
+            drop(locking);
             change(within)
         })
     });
+    tokio::select! {
+        _ = locked => {}
+        () = gate(address, options) => {}
+    }
     match ran.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => {
