@@ -155,6 +155,14 @@ async fn a_migration_without_its_locks_blames_a_transaction_only_if_it_is_long()
 }
 
 #[tokio::test]
+async fn a_new_database_notifies_praefects_before_the_first_start_of_a_supervisor() {
+    let url = cluster().database(false).await;
+    drop(connect(&url).await);
+    Praefect::new(&url, "p1").await.create("v", "early", Some("g1"), &["g1", "g2"]).await;
+    a_praefect_writes(&url, "early").await;
+}
+
+#[tokio::test]
 async fn a_database_in_use_or_without_a_praefect_is_not_given_back() {
     let own = Fixture::new().await;
     let refused = restore(&own.url).await.unwrap_err().to_string();

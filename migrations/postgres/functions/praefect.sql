@@ -101,7 +101,8 @@ CREATE OR REPLACE FUNCTION notify_on_change() RETURNS trigger LANGUAGE plpgsql A
 DECLARE
     moved jsonb;
 BEGIN
-    IF NOT coalesce((SELECT praefect_notifications FROM settings), EXISTS (SELECT FROM schema_migrations)) THEN
+    -- Before the first start of a supervisor there are no settings, and only a Praefect can be the writer.
+    IF NOT coalesce((SELECT praefect_notifications FROM settings), true) THEN
         RETURN NULL;
     ELSIF TG_OP = 'INSERT' THEN
         moved := (SELECT jsonb_agg(DISTINCT jsonb_build_array(virtual_storage, relative_path)) FROM new);
