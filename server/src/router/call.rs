@@ -116,7 +116,7 @@ impl Interruption {
     /// `may_be_applied`: whether the call is a write that may have had an effect.
     pub(super) fn status(self, may_be_applied: bool) -> Status {
         match (self, may_be_applied) {
-            (Interruption::Deadline, _) => refusal::deadline_exceeded(may_be_applied),
+            (Interruption::Deadline, _) => refusal::deadline_exceeded(),
             (Interruption::Stop, true) => refusal::outcome_unknown(Status::aborted("the router has stopped")),
             (Interruption::Stop, false) => refusal::stops(),
         }
@@ -201,7 +201,7 @@ impl Calls {
         let Failed { status, failure, wait } = failed;
         call.body.withdraw();
         if call.is_expired() {
-            return Err(refusal::deadline_exceeded(may_be_applied));
+            return Err(refusal::deadline_exceeded());
         }
         if let Some(sent) = call.retries.first_sent.take() {
             call.retries.until += sent.elapsed();

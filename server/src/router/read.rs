@@ -181,7 +181,7 @@ impl Ending for Responding {
                 self.read.delivered.fetch_add(data.len(), Ordering::Relaxed);
                 Next::Data(data)
             }
-            Next::End(Err(_)) if self.read.call.is_expired() => Next::End(Err(refusal::deadline_exceeded(false))),
+            Next::End(Err(_)) if self.read.call.is_expired() => Next::End(Err(refusal::deadline_exceeded())),
             Next::End(last) => Next::End(last.map_err(refusal::broken)),
         }
     }

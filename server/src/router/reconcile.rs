@@ -17,11 +17,11 @@ use http_body_util::Full;
 use quorate::{
     Error,
     fencing::FenceRefusal,
-    rules::{election::Target, health::error_tracker::Traffic},
+    rules::{election::Target, health::error_tracker::Traffic, ids::Storage},
     telemetry::Meter,
 };
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -56,6 +56,8 @@ struct Pending {
     since: HashMap<Target, Option<Instant>>,
     /// With the time of the next attempt, earliest first.
     queue: VecDeque<(Instant, Target)>,
+    /// The nodes that were logged for lacking the method.
+    unable: HashSet<Storage>,
 }
 
 impl Reconciler {
@@ -164,13 +166,14 @@ async fn reconcile(calls: &Calls, target: &Target) -> Attempt {
         Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::FailedPrecondition => Attempt::Failed,
         _ if FenceRefusal::refused_by(&status).is_some() => Attempt::Failed,
         _ => {
-            let (repository, node, status) = (call.path.as_str(), primary.storage.as_str(), status.message());
-            tracing::warn!(
-                repository,
-                node,
-                status,
-                "replicas may differ until the next write: the node does not reconcile them"
-            );
+            if calls.reconciler.pending().unable.insert(primary.storage.clone()) {
+                let (node, status) = (primary.storage.as_str(), status.message());
+                tracing::warn!(
+                    node,
+                    status,
+                    "the node does not reconcile replicas after writes that were not acknowledged"
+                );
+            }
             Attempt::Last
         }
     }

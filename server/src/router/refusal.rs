@@ -48,13 +48,9 @@ pub(super) fn outcome_unknown(why: Status) -> Status {
     status(Code::Aborted, OUTCOME_UNKNOWN, why)
 }
 
-/// The client's deadline has passed. The reason says whether a write may have had an effect.
-pub(super) fn deadline_exceeded(may_be_applied: bool) -> Status {
-    if may_be_applied {
-        status(Code::DeadlineExceeded, OUTCOME_UNKNOWN, "the deadline has passed; the write may have been applied")
-    } else {
-        status(Code::DeadlineExceeded, NO_NODE, "the deadline has passed")
-    }
+/// Without details, like the status of a client's own timer. So it never says whether a write was applied.
+pub(super) fn deadline_exceeded() -> Status {
+    Status::deadline_exceeded("the deadline has passed")
 }
 
 pub(super) fn stops() -> Status {

@@ -69,10 +69,10 @@ async fn a_deadline_of_any_length_reaches_the_node_and_ends_the_call_with_its_ow
         let longest = world.seen("Find").iter().map(|(_, headers)| grpc_timeout(headers).unwrap()).max().unwrap();
         assert_eq!((ended.status.code(), longest.as_secs().div_ceil(3_600)), (Code::Ok, hours));
     }
-    for (method, expected) in [("Get", "NO_NODE"), ("Put", "OUTCOME_UNKNOWN"), ("RepeatPut", "OUTCOME_UNKNOWN")] {
+    for method in ["Get", "Put", "RepeatPut"] {
         for does in ["hang", "stream"] {
             let ended = client.call(method, &[("x-do", does), ("grpc-timeout", "500m")], b"").await;
-            assert_eq!(ended.reason(), reason(Code::DeadlineExceeded, expected), "{method} {does}");
+            assert_eq!(ended.reason(), reason(Code::DeadlineExceeded, ""), "{method} {does}");
         }
     }
     world.end().await;
