@@ -84,6 +84,14 @@ pub enum Error {
     /// The primary is being moved, which waits for its running writes: at most 5 seconds. Retry.
     #[error("the primary is being moved, and its running writes have not ended yet")]
     WritesRunning,
+    /// Too few healthy nodes have the latest data for a write to count. Reads go on.
+    #[error("a write needs {needed} healthy nodes with the latest data, and there are {ready}")]
+    NoWriteQuorum {
+        /// Number of such nodes.
+        ready: u32,
+        /// Number that a write needs.
+        needed: u32,
+    },
     /// The primary is not eligible, and automatic failover is paused. [`Supervisor::resume_failover`](
     /// crate::Supervisor::resume_failover) ends the pause, and a switchover is possible meanwhile.
     #[error("automatic failover is paused for another {} s by {}: {}", .0.left.as_secs(), .0.actor, .0.reason)]
@@ -223,6 +231,7 @@ impl Error {
             | Error::NoHealthyNodes { .. }
             | Error::ElectionPending(_)
             | Error::WritesRunning
+            | Error::NoWriteQuorum { .. }
             | Error::FailoverPaused(_)
             | Error::Superseded { .. }
             | Error::NameInUse { .. }
@@ -261,6 +270,7 @@ impl Error {
             Error::NoHealthyNodes { .. } => "no_healthy_nodes",
             Error::ElectionPending(_) => "election_pending",
             Error::WritesRunning => "writes_running",
+            Error::NoWriteQuorum { .. } => "no_write_quorum",
             Error::FailoverPaused(_) => "failover_paused",
             Error::SwitchoverRefused { .. } => "switchover_refused",
             Error::Contended => "contended",

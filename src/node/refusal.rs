@@ -37,7 +37,7 @@ impl Refusal {
             }
             Refusal::Held => (Code::Unavailable, "HELD", "writes are held back for a moment"),
             Refusal::Busy => (Code::Unavailable, "HELD", "earlier changes of this repository take too long"),
-            Refusal::DiskFailed => (Code::Unavailable, "HELD", "the node's disk failed"),
+            Refusal::DiskFailed => (Code::Unavailable, "DISK_FAILED", "the node's disk failed"),
             Refusal::NotCaughtUp => {
                 (Code::Unavailable, "NOT_CAUGHT_UP", "this replica has yet to catch up with the new primary")
             }

@@ -4,6 +4,7 @@ use super::Acknowledged;
 use crate::rules::{
     election::Fence,
     ids::{RepositoryId, Storage},
+    quorum::{ReplicaSet, WriteQuorum},
 };
 use std::collections::BTreeSet;
 
@@ -19,13 +20,32 @@ pub struct AppliedWrite {
     pub applied: BTreeSet<Storage>,
     /// How many copies it needs.
     pub copies: Copies,
+    /// The configured storages, from which [`Copies::MajorityOf`] follows by [`rules::quorum`](crate::rules::quorum). Empty: not known.
+    pub configured: BTreeSet<Storage>,
+    /// The storages that were learners when the write was sent. If their first copy has ended since and lacks the write, so that it
+    /// has too few copies, they become learners again.
+    pub learners: BTreeSet<Storage>,
 }
 
 impl AppliedWrite {
     /// Creates a description.
     #[must_use]
     pub fn new(repository: RepositoryId, fence: Fence, applied: BTreeSet<Storage>, copies: Copies) -> Self {
-        Self { repository, fence, applied, copies }
+        Self { repository, fence, applied, copies, configured: BTreeSet::new(), learners: BTreeSet::new() }
+    }
+
+    /// The number of copies that it needs in a repository with these assignments and unmarked replicas.
+    pub(super) fn needed(&self, assigned: &BTreeSet<Storage>, recorded: &BTreeSet<Storage>) -> u32 {
+        match self.copies {
+            Copies::AtLeast(copies) => copies,
+            Copies::MajorityOf(configured) if self.configured.is_empty() => {
+                let assigned = u32::try_from(assigned.len()).ok().filter(|assigned| *assigned > 0);
+                (assigned.unwrap_or(configured) / 2).saturating_add(1)
+            }
+            Copies::MajorityOf(_) => {
+                ReplicaSet::new(&self.configured, assigned, recorded).needed(WriteQuorum::Majority)
+            }
+        }
     }
 }
 
@@ -35,22 +55,9 @@ impl AppliedWrite {
 pub enum Copies {
     /// This many.
     AtLeast(u32),
-    /// More than half of the storages that are assigned to the repository; without assignments more than half of this
-    /// number, that of the configured storages.
+    /// The majority, among this number of configured storages. Without [`AppliedWrite::configured`]: more than half of the
+    /// assigned storages, or of this number if there are none.
     MajorityOf(u32),
-}
-
-impl Copies {
-    /// The number for a repository with this many assigned storages.
-    pub(super) fn needed(self, assigned: usize) -> u32 {
-        match self {
-            Copies::AtLeast(copies) => copies,
-            Copies::MajorityOf(configured) => {
-                let all = if assigned > 0 { u32::try_from(assigned).unwrap_or(u32::MAX) } else { configured };
-                (all / 2).saturating_add(1)
-            }
-        }
-    }
 }
 
 /// Whether an applied write counts.

@@ -6,8 +6,9 @@
 //!
 //! | here | in PostgreSQL |
 //! |---|---|
-//! | `Precondition` | `quorate_fence`, `quorate_authoritative_set`, `quorate_assignments_replace` |
-//! | `Repository::increment`, `acknowledge`, `set_generation` | `quorate_write_acknowledge`, `quorate_generation_set` |
+//! | `Precondition` | `quorate_fence`, `quorate_authoritative_set`, `quorate_assignments_replace`, `quorate_repository_discard` |
+//! | `Repository::increment`, `acknowledge`, `set_generation` | `quorate_write_record`, `quorate_generation_set` |
+//! | `rules::quorum` | `quorate_write_quorum` |
 //! | `Repository::rename`, `mark`, `remove_replica` | `quorate_repository_rename`, `quorate_replica_mark`, `quorate_replica_delete` |
 //! | `Repository::make_authoritative` | `quorate_authoritative_set` |
 //! | `Repository::needs_data`, `sources` | `quorate_replications_find`, `quorate_replications_claim` |
@@ -56,6 +57,8 @@ pub(super) enum Precondition {
     Fence(Option<Fence>),
     /// The facts have not changed since they were read.
     Unchanged(FactsVersion),
+    /// No write has been acknowledged.
+    Unwritten,
     Nothing,
 }
 
@@ -67,7 +70,12 @@ impl Precondition {
             Precondition::Fence(None) if !unfenced => Some(Outcome::Refused(Refused::FenceRequired)),
             Precondition::Fence(Some(fence)) if !current.admits(fence) => Some(Outcome::Stale(current)),
             Precondition::Unchanged(seen) if row.facts_version != *seen => Some(Outcome::Refused(Refused::FactsMoved)),
-            Precondition::Fence(_) | Precondition::Unchanged(_) | Precondition::Nothing => None,
+            Precondition::Unwritten if row.generation != Some(Generation(0)) => {
+                Some(Outcome::Refused(Refused::FactsMoved))
+            }
+            Precondition::Fence(_) | Precondition::Unchanged(_) | Precondition::Unwritten | Precondition::Nothing => {
+                None
+            }
         }
     }
 }
@@ -133,13 +141,23 @@ impl Repository {
     pub(super) fn acknowledge(&mut self, write: &AppliedWrite) -> Result<WriteResult, Refused> {
         let mut after = self.clone();
         let done = after.increment(Some(&write.fence), &write.applied)?;
+        let current = after.up_to_date();
         let copies = u32::try_from(self.up_to_date().intersection(&write.applied).count()).unwrap_or(u32::MAX);
-        let needed = write.copies.needed(self.assignments.len());
+        let needed = self.needed(write);
         if copies < needed {
-            return Ok(WriteResult::TooFewCopies { copies, needed });
+            let stays = |storage: &Storage| current.contains(storage) || self.marked.contains(storage);
+            after.replicas.retain(|storage, _| stays(storage) || !write.learners.contains(storage));
+            if copies < after.needed(write) {
+                return Ok(WriteResult::TooFewCopies { copies, needed });
+            }
         }
         *self = after;
         Ok(WriteResult::Acknowledged(done))
+    }
+
+    fn needed(&self, write: &AppliedWrite) -> u32 {
+        let recorded = self.replicas.keys().filter(|storage| !self.marked.contains(*storage));
+        write.needed(&self.assignments, &recorded.cloned().collect())
     }
 
     /// The highest generation of an outdated replica.
@@ -168,9 +186,10 @@ impl Repository {
         }
     }
 
-    /// Records the data that a replica received. A higher generation is kept.
+    /// Records the data that a replica received. A higher generation is kept. A learner stays one until a copy has all writes.
     pub(super) fn record_copy(&mut self, storage: &Storage, generation: Generation) {
-        if self.replicas.get(storage) < Some(&generation) {
+        let known = self.replicas.get(storage);
+        if known.map_or(Some(generation) >= self.generation, |known| *known < generation) {
             self.set_generation(storage, generation);
         }
     }

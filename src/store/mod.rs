@@ -65,7 +65,7 @@ pub use listing::{ListedRepository, RepositoryPage};
 pub use operations::{FailoverPause, Maintenance, NewOperation, Operation, OperationSearch, OperationStore};
 pub use replication::{
     ClaimedReplication, ReplicationClaim, ReplicationId, ReplicationResult, ReplicationScan, ReplicationStore,
-    ReplicationsFound,
+    ReplicationsFound, UnfinishedCopy,
 };
 pub use repositories::{
     Acknowledged, COUNT_LIMIT, CensusStore, Created, Current, Deleted, NewRepository, Outcome, RecordedStorage,

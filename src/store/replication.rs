@@ -26,6 +26,37 @@ pub trait ReplicationStore: Send + Sync {
     /// Claims and pauses that were set more than a second in the future end, too: the clock was set back.
     /// Returns none if the supervisor's incarnation is not current. Its earlier claims stay valid then.
     fn replications_claim<'a>(&'a self, claim: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>>;
+    /// Like [`replications_claim`](ReplicationStore::replications_claim). [Urgent](ReplicationStore::replications_prioritize) replicas
+    /// may exceed `claim.limit` by `reserve`, and `claim.per_node` by as much again if there is a reserve. Says of each whether it is
+    /// urgent. Default: none is.
+    fn replications_claim_with_reserve<'a>(
+        &'a self,
+        claim: &'a ReplicationClaim,
+        reserve: u32,
+    ) -> Answer<'a, Vec<(ClaimedReplication, bool)>> {
+        let _ = reserve;
+        Box::pin(async move { Ok(self.replications_claim(claim).await?.into_iter().map(|one| (one, false)).collect()) })
+    }
+    /// Makes the queued replicas of a repository on these storages urgent, because a write waits for them: ends their pauses, and puts
+    /// them first until a copy of the repository ends. Returns whether that has changed anything. Default: does nothing.
+    fn replications_prioritize<'a>(
+        &'a self,
+        repository: RepositoryId,
+        targets: &'a BTreeSet<Storage>,
+    ) -> Answer<'a, bool> {
+        let _ = (repository, targets);
+        Box::pin(std::future::ready(Ok(false)))
+    }
+    /// Ends pauses in a virtual storage, at most 10,000, those with the fewest up-to-date copies first. Default: does nothing.
+    fn replications_resume<'a>(&'a self, virtual_storage: &'a VirtualStorage) -> Answer<'a, ()> {
+        let _ = virtual_storage;
+        Box::pin(std::future::ready(Ok(())))
+    }
+    /// Lists queued replicas with at least one ended transfer, oldest first. Default: none.
+    fn replications_unfinished(&self, limit: u32) -> Answer<'_, Vec<UnfinishedCopy>> {
+        let _ = limit;
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
     /// Renews claims for another `lease`. Returns those that still belong to this supervisor; the others must stop.
     fn replications_renew<'a>(
         &'a self,
@@ -128,7 +159,7 @@ pub enum ReplicationResult {
     Copied,
     /// The transfer failed. The replica can be claimed again after the pause.
     Failed {
-        /// The error, shown to operators.
+        /// The error, shown to operators. Empty: no transfer has run, and the last error stays.
         why: String,
         /// Time until the next attempt.
         pause: Duration,
@@ -137,6 +168,28 @@ pub enum ReplicationResult {
     Released,
 }
 
+/// A replica that was copied at least once and is still not up to date.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnfinishedCopy {
+    /// The repository.
+    pub repository: RepositoryId,
+    /// The path used by clients.
+    pub relative_path: RelativePath,
+    /// The node that needs data.
+    pub target: NodeId,
+    /// Number of transfers that have ended.
+    pub attempts: u32,
+    /// Time since the first one began.
+    pub age: Duration,
+    /// The last error. `None`: each transfer succeeded, but the repository was written to meanwhile.
+    pub error: Option<String>,
+}
+
+/// The number of up-to-date copies that marks a queued replica as urgent, and so sorts it first. No other has it: it has a source.
+pub(super) const URGENT: u32 = 0;
+/// Maximum number of pauses that one call ends.
+pub(super) const RESUMED_MAX: u32 = 10_000;
 /// Maximum number of replicas that one call claims.
 pub(super) const CLAIMS_MAX: u32 = 100;
 /// Maximum number of replicas that one call queues.
@@ -173,17 +226,47 @@ pub(super) fn decode_counts(op: super::StoreOp, json: &str) -> Result<BTreeMap<N
     Ok(counted.collect())
 }
 
+/// Decodes `[[repository, path, virtual storage, storage, attempts, age in milliseconds, error]]`. Skips invalid names.
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+pub(super) fn decode_unfinished(op: super::StoreOp, json: &str) -> Result<Vec<UnfinishedCopy>, super::StoreError> {
+    type Row = (RepositoryId, String, String, String, u32, i64, Option<String>);
+    let copy = |(repository, path, virtual_storage, storage, attempts, age, error): Row| {
+        let target = NodeId::new(virtual_storage.parse().ok()?, storage.parse().ok()?);
+        let age = Duration::from_millis(u64::try_from(age).unwrap_or(0));
+        Some(UnfinishedCopy { repository, relative_path: path.parse().ok()?, target, attempts, age, error })
+    };
+    Ok(super::rows::decode::<Vec<Row>>(op, json)?.into_iter().filter_map(copy).collect())
+}
+
+impl ReplicationResult {
+    /// Whether a transfer has run to its end.
+    pub(super) fn is_attempt(&self) -> bool {
+        match self {
+            ReplicationResult::Copied => true,
+            ReplicationResult::Failed { why, .. } => !why.is_empty(),
+            ReplicationResult::Released => false,
+        }
+    }
+}
+
 /// Assigns nodes to claims within the limit per node. Counts the claims of all supervisors.
 pub(super) struct Capacity<'a> {
     claim: &'a ReplicationClaim,
+    /// What urgent replicas may take beyond the limit.
+    reserve: u32,
+    taken: u32,
     receiving: BTreeMap<NodeId, u32>,
     sending: BTreeMap<NodeId, u32>,
 }
 
 impl<'a> Capacity<'a> {
     /// Starts with the `(target, source)` of each valid claim.
-    pub(super) fn new(claim: &'a ReplicationClaim, claimed: impl IntoIterator<Item = (NodeId, NodeId)>) -> Self {
-        let mut capacity = Self { claim, receiving: BTreeMap::new(), sending: BTreeMap::new() };
+    pub(super) fn new(
+        claim: &'a ReplicationClaim,
+        reserve: u32,
+        claimed: impl IntoIterator<Item = (NodeId, NodeId)>,
+    ) -> Self {
+        let mut capacity = Self { claim, reserve, taken: 0, receiving: BTreeMap::new(), sending: BTreeMap::new() };
         claimed.into_iter().for_each(|(target, source)| capacity.count(target, source));
         capacity
     }
@@ -195,25 +278,42 @@ impl<'a> Capacity<'a> {
         }
     }
 
-    fn is_free(&self, counts: &BTreeMap<NodeId, u32>, node: &NodeId) -> bool {
-        self.claim.nodes.contains(node) && counts.get(node).copied().unwrap_or(0) < self.claim.per_node
+    fn is_free(&self, counts: &BTreeMap<NodeId, u32>, node: &NodeId, is_urgent: bool) -> bool {
+        let most = self.claim.per_node.saturating_mul(if is_urgent && self.reserve > 0 { 2 } else { 1 });
+        self.claim.nodes.contains(node) && counts.get(node).copied().unwrap_or(0) < most
+    }
+
+    /// Whether this call may claim no more.
+    pub(super) fn is_exhausted(&self, is_urgent: bool) -> bool {
+        self.taken >= self.claim.limit.saturating_add(if is_urgent { self.reserve } else { 0 }).min(CLAIMS_MAX)
     }
 
     /// Whether `target` can receive more.
-    pub(super) fn can_receive(&self, target: &NodeId) -> bool {
-        self.is_free(&self.receiving, target)
+    pub(super) fn can_receive(&self, target: &NodeId, is_urgent: bool) -> bool {
+        self.is_free(&self.receiving, target, is_urgent)
     }
 
     /// Takes one transfer to `target` from the first source that can send; `None`: one side has no capacity.
-    pub(super) fn take(&mut self, target: &NodeId, sources: impl IntoIterator<Item = Storage>) -> Option<Storage> {
-        if !self.can_receive(target) {
+    pub(super) fn take(&mut self, target: &NodeId, sources: Vec<Storage>, is_urgent: bool) -> Option<Storage> {
+        if !self.can_receive(target, is_urgent) {
             return None;
         }
         let node = |source: &Storage| NodeId::new(target.virtual_storage.clone(), source.clone());
         let source = sources
             .into_iter()
-            .find(|source| *source != target.storage && self.is_free(&self.sending, &node(source)))?;
+            .find(|source| *source != target.storage && self.is_free(&self.sending, &node(source), is_urgent))?;
         self.count(target.clone(), node(&source));
+        self.taken = self.taken.saturating_add(1);
         Some(source)
     }
+}
+
+/// `replications_claim` of a store that has `replications_claim_with_reserve`.
+pub(super) fn claim_without_reserve<'a>(
+    store: &'a dyn ReplicationStore,
+    claim: &'a ReplicationClaim,
+) -> Answer<'a, Vec<ClaimedReplication>> {
+    Box::pin(async move {
+        Ok(store.replications_claim_with_reserve(claim, 0).await?.into_iter().map(|(one, _)| one).collect())
+    })
 }

@@ -20,6 +20,11 @@ pub trait RepositoryStore: Send + Sync {
         repository: RepositoryId,
         fence: Option<&'a Fence>,
     ) -> Answer<'a, Outcome<Deleted>>;
+    /// Deletes a repository whose generation is still 0; else `Refused(FactsMoved)`, which is also the default.
+    fn repository_discard(&self, repository: RepositoryId) -> Answer<'_, Outcome<Deleted>> {
+        let _ = repository;
+        Box::pin(std::future::ready(Ok(Outcome::Refused(Refused::FactsMoved))))
+    }
     /// Changes the path of a repository, its replicas and its assignments.
     fn repository_rename<'a>(
         &'a self,
@@ -64,7 +69,7 @@ pub trait RepositoryStore: Send + Sync {
         generation: Generation,
     ) -> Answer<'a, Outcome<()>>;
     /// Raises one replica's generation after a copy, like [`generation_set`](RepositoryStore::generation_set), but keeps a
-    /// higher one. Default: `generation_set`, which could lower a generation that another copy raised at the same moment.
+    /// higher one, and creates no row for an outdated copy. Default: `generation_set`, which could lower a generation that another copy raised at the same moment.
     fn copy_record<'a>(
         &'a self,
         repository: RepositoryId,

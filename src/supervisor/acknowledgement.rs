@@ -12,15 +12,10 @@ use crate::{
         epoch::Generation,
         ids::{NodeId, RepositoryId, Storage},
     },
-    store::{
-        Acknowledged, AppliedWrite, Copies, Outcome, Refused, Scope, StoreError, StoreErrorKind, StoreOp, WriteResult,
-    },
+    store::{Acknowledged, AppliedWrite, Copies, Refused, Scope},
 };
 use futures_util::future::{join_all, try_join_all};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 
 /// Maximum time for a node to record a generation. A node that does not answer is asked again with the next write.
@@ -38,16 +33,17 @@ pub struct Written {
     pub primary: Primary,
     /// The storages that applied it, the primary among them.
     pub applied: BTreeSet<Storage>,
-    /// Number of up-to-date replicas that must have applied it. `None`: more than half of the assigned storages, or of all
-    /// configured ones if none are assigned.
+    /// Number of up-to-date replicas that must have applied it. `None`: the majority, by [`rules::quorum`](crate::rules::quorum).
     pub copies: Option<u32>,
+    /// The learners when it was sent, from [`Supervisor::write_quorum`]. It does not need one whose first copy has ended since.
+    pub learners: BTreeSet<Storage>,
 }
 
 impl Written {
-    /// A write that more than half of the storages must have applied.
+    /// A write that the majority must have applied.
     #[must_use]
     pub fn new(primary: Primary, applied: BTreeSet<Storage>) -> Self {
-        Self { primary, applied, copies: None }
+        Self { primary, applied, copies: None, learners: BTreeSet::new() }
     }
 }
 
@@ -62,29 +58,19 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub async fn acknowledge_all(&self, writes: &[Written]) -> Result<Vec<Result<Generation, Error>>, Error> {
         self.ensure_database_current()?;
         let applied = writes.iter().map(|write| self.applied(write)).collect::<Result<Vec<_>, Error>>()?;
-        let mut outcomes = self.change(|| self.written(&applied)).await?;
-        self.repeat_locked(&applied, &mut outcomes).await;
+        let stored = self.store_writes(&applied).await?;
         let (mut results, mut missed) = (Vec::with_capacity(writes.len()), Vec::new());
-        for ((write, applied), outcome) in writes.iter().zip(&applied).zip(outcomes) {
-            results.push(match outcome {
-                Outcome::Done(WriteResult::Acknowledged(done)) => {
-                    if done.outdated.is_some() {
-                        missed.push(self.record_missed_write(applied.repository, &applied.fence, done));
-                        self.read_elsewhere(write);
-                    }
-                    Ok(done.generation)
+        for ((write, applied), result) in writes.iter().zip(&applied).zip(stored) {
+            match &result {
+                Ok(done) if done.outdated.is_some() => {
+                    missed.push(self.record_missed_write(applied.repository, &applied.fence, *done));
+                    self.read_elsewhere(write);
                 }
-                Outcome::Done(WriteResult::TooFewCopies { copies, needed }) => {
-                    Err(Error::TooFewCopies { copies, needed })
-                }
-                Outcome::Stale(current) => {
-                    self.inner.primaries.forget_repository(applied.repository);
-                    Err(Error::StaleEpoch(current))
-                }
-                Outcome::NotFound => Err(Error::RepositoryNotFound),
-                Outcome::EraChanged | Outcome::Done(WriteResult::Locked) => Err(Error::Contended),
-                Outcome::Refused(why) => Err(Error::Refused(why)),
-            });
+                Err(Error::StaleEpoch(_)) => self.inner.primaries.forget_repository(applied.repository),
+                Err(Error::TooFewCopies { .. }) => self.restore_write_quorum(&write.primary),
+                Ok(_) | Err(_) => {}
+            }
+            results.push(result.map(|done| done.generation));
         }
         try_join_all(missed).await?;
         Ok(results)
@@ -100,47 +86,21 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
     }
 
-    /// Repeats the writes of repositories that another transaction held, those of each repository by themselves.
-    async fn repeat_locked(&self, writes: &[AppliedWrite], outcomes: &mut [Outcome<WriteResult>]) {
-        let mut locked = BTreeMap::<RepositoryId, Vec<usize>>::new();
-        for (place, (write, outcome)) in writes.iter().zip(outcomes.iter()).enumerate() {
-            if *outcome == Outcome::Done(WriteResult::Locked) {
-                locked.entry(write.repository).or_default().push(place);
-            }
-        }
-        let repeated = locked.into_values().map(async |places| {
-            let own: Vec<AppliedWrite> = places.iter().filter_map(|place| writes.get(*place).cloned()).collect();
-            (places, self.change(|| self.written(&own)).await.unwrap_or_default())
-        });
-        for (place, outcome) in
-            join_all(repeated).await.into_iter().flat_map(|(places, done)| places.into_iter().zip(done))
-        {
-            if let Some(known) = outcomes.get_mut(place) {
-                *known = outcome;
-            }
-        }
-    }
-
     fn applied(&self, write: &Written) -> Result<AppliedWrite, Error> {
-        let Written { primary, applied, copies } = write;
+        let Written { primary, applied, copies, learners } = write;
         let (Some(repository), Some(fence)) = (primary.repository, primary.fence()) else {
             return Err(Error::Refused(Refused::FenceRequired));
         };
-        let configured = || u32::try_from(self.configured(&primary.virtual_storage).len()).unwrap_or(u32::MAX);
-        let copies = copies.map_or_else(|| Copies::MajorityOf(configured()), Copies::AtLeast);
-        Ok(AppliedWrite::new(repository, fence, applied.clone(), copies))
+        let (configured, learners) = (self.configured(&primary.virtual_storage), learners.clone());
+        let majority = Copies::MajorityOf(u32::try_from(configured.len()).unwrap_or(u32::MAX));
+        let copies = copies.map_or(majority, Copies::AtLeast);
+        Ok(AppliedWrite { repository, fence, applied: applied.clone(), copies, configured, learners })
     }
 
-    /// A change of the era concerns all writes.
-    async fn written(&self, writes: &[AppliedWrite]) -> Result<Outcome<Vec<Outcome<WriteResult>>>, StoreError> {
-        let Some(outcomes) = self.inner.store.writes_acknowledge(writes).await? else {
-            let what = "this store cannot count the copies of a write: it has no `writes_acknowledge`";
-            return Err(StoreError::with_source(StoreOp::WritesAcknowledge, StoreErrorKind::Other, what));
-        };
-        Ok(if outcomes.contains(&Outcome::EraChanged) { Outcome::EraChanged } else { Outcome::Done(outcomes) })
-    }
-
-    /// Acknowledges a write that was made under `primary`, and returns the new generation. The write counts only after
+    /// Acknowledges a write **however few replicas have it**: one copy is enough, and is lost with its node.
+    /// [`Supervisor::acknowledge_all`] demands a write quorum.
+    ///
+    /// Returns the new generation. The write was made under `primary`, and counts only after
     /// this returned. `acknowledged` are the storages that applied it, including the primary. Also takes a
     /// [`RoutedPrimary`](crate::RoutedPrimary) or [`PrimaryAnswer`](crate::messages::election::PrimaryAnswer).
     ///
@@ -173,7 +133,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     ) -> Result<Generation, Error> {
         self.ensure_database_current()?;
         let done = match fence {
-            Some(fence) => self.store_write(repository, fence, acknowledged).await,
+            Some(fence) => {
+                let write = AppliedWrite::new(repository, fence.clone(), acknowledged.clone(), Copies::AtLeast(1));
+                self.store_writes(&[write]).await?.pop().unwrap_or(Err(Error::Contended))
+            }
             None => self.change(|| self.inner.store.write_acknowledge(repository, None, acknowledged)).await,
         };
         if matches!(done, Err(Error::StaleEpoch(_))) {

@@ -90,6 +90,17 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
         Some(held)
     }
 
+    /// Returns when the running writes have ended, if the node says that. Unlike [`Handover::hold`] it never has reads held back.
+    pub(super) async fn drain(&self, primary: &Primary) {
+        let (Some(connection), began) = (self.connection(primary, &primary.storage), Instant::now()) else { return };
+        while let Ok(Some(idle)) = timeout(RESPONSE, self.transport.drain_writes(&connection, primary, HOLD)).await {
+            match handover_delay(idle, began.elapsed()) {
+                Duration::ZERO => return,
+                delay => sleep(delay.min(POLL_MAX)).await,
+            }
+        }
+    }
+
     /// Tells the node which repositories were moved, and where to, so that it refuses their held writes at once. The other
     /// writes go on.
     pub(super) async fn release(&self, held: Vec<Primary>, moved: &BTreeMap<RepositoryId, (Storage, Epoch)>) {

@@ -287,6 +287,12 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         nodes
     }
 
+    /// The healthy nodes from this supervisor's own view, as a watch channel.
+    #[must_use]
+    pub fn watch_healthy_nodes(&self) -> watch::Receiver<Arc<BTreeSet<NodeId>>> {
+        self.inner.shared.local.subscribe()
+    }
+
     /// Opens another link to a node, whose connections belong to the caller's tokio runtime: traffic over it does not delay the
     /// supervisor's own thread. Its calls go on when the node is voted down; end them with
     /// [`HealthProbe::end_calls`](crate::transport::HealthProbe::end_calls). Open it again when the node's address or token has changed.

@@ -9,6 +9,7 @@ mod cached_storages;
 mod catalog;
 mod election;
 mod epoch;
+mod failing_primary;
 mod handover;
 mod health;
 mod inspection;
@@ -28,6 +29,7 @@ mod streams;
 mod switchover;
 mod wiring;
 mod write_groups;
+mod write_quorum;
 
 pub use acknowledgement::Written;
 pub use cached_storages::CachedStorages;
@@ -38,6 +40,7 @@ pub use moves::MovedPrimaries;
 pub use open::check_start;
 pub use open::open_store;
 pub use wiring::Ports;
+pub use write_quorum::WriteTargets;
 
 use crate::{
     actors::{
@@ -127,6 +130,7 @@ struct Inner<C> {
     cluster: ClusterId,
     replications: replication::Replications<C>,
     write_groups: write_groups::WriteGroups,
+    write_quorums: write_quorum::WriteQuorums,
 }
 
 impl<C> Drop for Inner<C> {

@@ -1,21 +1,23 @@
 //! Starts and stops replication, and records copies that were made otherwise.
 
-use super::{Supervisor, node_list::NodeList};
+use super::{Supervisor, handover::Handover, node_list::NodeList};
 use crate::{
     actors::{
-        Change, ChildSpec, ConfiguredNodes, ElectorConfig, NodeHandle, ReplicationProgress, ReplicationState,
-        Replicator, ReplicatorConfig, StartTransfer, Transfer,
+        Change, ChildSpec, ConfiguredNodes, ElectorConfig, FirstElection, NodeHandle, Relay, ReplicationProgress,
+        ReplicationState, Replicator, ReplicatorConfig, StartTransfer, Transfer,
     },
     config::{ConfigError, Problem},
     error::Error,
+    messages::election::GetPrimary,
     replication::{CopyError, ReplicaTransfer, Replication, ReplicationHandle},
     rules::{
+        cache::Freshness,
         election::{Fence, Primary, Target},
         epoch::{Epoch, Generation},
         ids::{ClusterId, NodeId, Storage},
         replication::{ReplicationOptions, check_copy, may_be_ahead},
     },
-    store::{ClaimedReplication, Current, Store, StoreError, StoreErrorKind, StoreOp},
+    store::{ClaimedReplication, Current, Store, StoreError, StoreErrorKind, StoreOp, UnfinishedCopy},
     transport::{EpochLogs, Transport},
 };
 use futures_util::future::{BoxFuture, join_all, ready};
@@ -53,6 +55,11 @@ impl<C> Replications<C> {
     /// The transfer of the replication that was started last; `None`: none runs.
     pub(super) fn transfer(&self) -> Option<Arc<dyn ReplicaTransfer<C>>> {
         self.latest().and_then(|(_, transfer)| transfer.upgrade())
+    }
+
+    /// Has all of them look at the queue.
+    pub(super) fn claim_now(&self) {
+        self.0.borrow().iter().for_each(|(state, _)| state.claim_now());
     }
 
     /// Stops all of them.
@@ -101,6 +108,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             transport: Arc::clone(&inner.transport),
             logs: inner.shared.epoch_logs.clone(),
             store: inner.store.clone(),
+            elector: inner.elector.clone(),
+            handover: Arc::clone(&inner.handover),
             timeout: inner.request_timeout,
         };
         let config = ReplicatorConfig {
@@ -155,6 +164,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Ok(self.invalidating(id, || self.inner.store.copy_record(id, fence, storage, generation)).await?)
     }
 
+    /// The replicas that were copied at least once and are still not up to date, in the whole cluster, oldest first. `limit` is at
+    /// most 10,000.
+    pub async fn unfinished_copies(&self, limit: u32) -> Result<Vec<UnfinishedCopy>, Error> {
+        let Some(store) = self.inner.store.replication_store() else { return Ok(Vec::new()) };
+        self.within(store.replications_unfinished(limit.min(10_000))).await
+    }
+
     /// Progress of the replication that was started last; `None`: none runs. See
     /// [`ReplicationHandle::progress`].
     #[must_use]
@@ -171,6 +187,8 @@ struct Transfers<C> {
     transport: Arc<dyn Transport<Connection = C>>,
     logs: EpochLogs,
     store: Arc<dyn Store>,
+    elector: Relay<GetPrimary>,
+    handover: Arc<Handover<C>>,
     /// Maximum time for one database call.
     timeout: Duration,
 }
@@ -198,6 +216,7 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
             attempt: replica.attempt,
         };
         let (transfer, store, limit) = (Arc::clone(&self.transfer), Arc::clone(&self.store), self.timeout);
+        let elector = replica.fence.is_none().then(|| self.elector.clone());
         // Also calls the method inside the future, so that its panic is caught.
         Some(Box::pin(async move {
             if let Some(primary) = other {
@@ -207,25 +226,50 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
                     may_be_ahead(&read.facts, &read.settings.settings, primary.storage(), replication.generation);
                 replication.active_primary = is_active.then_some(primary);
             }
-            transfer.transfer(replication).await
+            let target = Target::Id(replication.repository);
+            let copied = transfer.transfer(replication).await;
+            // Nodes copy only under an epoch, and nobody may look this repository up.
+            if let (Err(_), Some(elector)) = (&copied, elector)
+                && let Ok(Some(Ok(found))) =
+                    timeout(limit, elector.send(GetPrimary { target, freshness: Freshness::Latest })).await
+                && found.epoch.is_some()
+            {
+                return Err(FirstElection.into());
+            }
+            copied
         }))
     }
 
     fn hold_writes(&self, replica: &ClaimedReplication, lasting: Duration) -> BoxFuture<'static, bool> {
-        let Some(Fence { epoch, primary: storage }) = replica.fence.clone() else { return Box::pin(ready(false)) };
-        let node = NodeId::new(replica.virtual_storage.clone(), storage.clone());
+        let Some(primary) = self.primary(replica) else { return Box::pin(ready(false)) };
+        let node = NodeId::new(primary.virtual_storage.clone(), primary.storage.clone());
         let Some(connection) = self.nodes.borrow().node(&node).map(NodeHandle::connection) else {
             return Box::pin(ready(false));
         };
-        let primary = Primary {
+        let transport = Arc::clone(&self.transport);
+        Box::pin(async move { transport.hold_writes(&connection, &primary, lasting).await })
+    }
+
+    fn finish_writes(&self, replica: &ClaimedReplication) -> BoxFuture<'static, ()> {
+        let (handover, primary) = (Arc::clone(&self.handover), self.primary(replica));
+        Box::pin(async move {
+            if let Some(primary) = primary {
+                handover.drain(&primary).await;
+            }
+        })
+    }
+}
+
+impl<C> Transfers<C> {
+    fn primary(&self, replica: &ClaimedReplication) -> Option<Primary> {
+        let Fence { epoch, primary: storage } = replica.fence.clone()?;
+        Some(Primary {
             cluster: self.cluster.clone(),
             repository: Some(replica.repository),
             virtual_storage: replica.virtual_storage.clone(),
             relative_path: replica.relative_path.clone(),
             storage,
             epoch: Some(epoch),
-        };
-        let transport = Arc::clone(&self.transport);
-        Box::pin(async move { transport.hold_writes(&connection, &primary, lasting).await })
+        })
     }
 }

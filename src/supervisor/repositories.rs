@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     rules::{
         backoff::Backoff,
-        election::{Fence, Target, assignment},
+        election::{ElectionFacts, Fence, Target, assignment},
         epoch::{Epoch, FactsVersion, Generation},
         health::QuorumPolicy,
         ids::{RelativePath, RepositoryId, Storage, VirtualStorage, Voter},
@@ -69,6 +69,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub async fn repository_delete(&self, repository: RepositoryId, fence: Option<&Fence>) -> Result<Deleted, Error> {
         self.ensure_database_current()?;
         self.invalidating(repository, || self.inner.store.repository_delete(repository, fence)).await
+    }
+
+    /// Deletes a repository that was created for a write which had no effect, unless another write has been acknowledged. Errors:
+    /// [`Error::Refused`] with `FactsMoved` then; [`Error::RepositoryNotFound`].
+    pub async fn repository_discard(&self, repository: RepositoryId) -> Result<Deleted, Error> {
+        self.ensure_database_current()?;
+        self.invalidating(repository, || self.inner.store.repository_discard(repository)).await
     }
 
     /// Changes a repository's path. Errors: those of [`Supervisor::repository_delete`], and `Refused(PathTaken)`.
@@ -153,24 +160,45 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Sets how many storages should have a replica, and returns them. The primary is always among them, and
-    /// storages with newer data are preferred. Errors: [`Error::VirtualStorageNotFound`], [`Error::RepositoryNotFound`],
+    /// storages with newer data are preferred. Assignments to storages that are not configured end, except in profile
+    /// `praefect`. Errors: [`Error::VirtualStorageNotFound`], [`Error::RepositoryNotFound`],
     /// [`Error::ReplicationFactor`], [`Error::Contended`]; nothing was changed then.
     pub async fn replication_factor_set(&self, target: &Target, factor: u32) -> Result<BTreeSet<Storage>, Error> {
         self.ensure_configured(target)?;
         for _ in 0..ATTEMPTS_MAX {
             let facts = self.repository(target).await?.facts;
             let configured = self.configured(&facts.virtual_storage);
-            let assigned = facts.assignments.iter().cloned().collect();
+            let stays = |storage: &&Storage| configured.contains(*storage) || self.takes_unfenced();
+            let assigned = facts.assignments.iter().filter(stays).cloned().collect();
             let planned = {
                 let data = facts.replicas.iter().map(|replica| (replica.storage.clone(), replica.generation)).collect();
                 assignment::plan_with_data(factor, &configured, &assigned, facts.primary.as_ref(), &data, random())?
             };
-            match self.assignments_replace(facts.repository, facts.facts_version, &planned).await {
+            let version = self.make_learners(&facts, &planned).await?;
+            match self.assignments_replace(facts.repository, version, &planned).await {
                 Err(Error::Refused(Refused::FactsMoved)) => {}
                 answer => return answer.map(|()| planned),
             }
         }
         Err(Error::Contended)
+    }
+
+    /// Removes the records of outdated replicas that are about to be assigned again: as members they would be needed for writes.
+    /// Returns the facts version afterwards, or the old one if others have changed the assignments.
+    async fn make_learners(&self, facts: &ElectionFacts, planned: &BTreeSet<Storage>) -> Result<FactsVersion, Error> {
+        let fence = facts.primary.clone().zip(facts.epoch).map(|(primary, epoch)| Fence { epoch, primary });
+        let returning = assignment::returning(facts, planned);
+        if fence.is_none() || returning.is_empty() || self.takes_unfenced() {
+            return Ok(facts.facts_version);
+        }
+        for storage in returning {
+            match self.replica_delete(facts.repository, fence.as_ref(), storage).await {
+                Err(Error::StaleEpoch(_) | Error::Refused(_)) => return Ok(facts.facts_version),
+                deleted => deleted?,
+            }
+        }
+        let now = self.repository(&Target::Id(facts.repository)).await?.facts;
+        Ok(if now.assignments == facts.assignments { now.facts_version } else { facts.facts_version })
     }
 
     /// Counts all repositories by primary, and those without any possible primary, and updates their metrics and that of a

@@ -18,8 +18,15 @@ use futures_util::future::{OptionFuture, join, join_all};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The reason in the history.
-const WHY: &str = "switchover";
+/// Why a primary is changed.
+#[derive(Clone, Copy)]
+pub(super) struct Occasion {
+    /// The reason in the history.
+    pub(super) why: &'static str,
+    /// Whether the change waits for running writes.
+    pub(super) drains: bool,
+}
+
 /// Pauses after a write changed the repository meanwhile.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50)).at_once();
 
@@ -42,13 +49,23 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Like [`Supervisor::switchover`], for a repository that the caller has just read.
     pub async fn switchover_from(
         &self,
-        mut read: ElectionSnapshot,
+        read: ElectionSnapshot,
         to: &Storage,
         expected: Option<Epoch>,
     ) -> Result<Primary, Error> {
+        self.change_primary(read, to, expected, Occasion { why: "switchover", drains: true }).await
+    }
+
+    pub(super) async fn change_primary(
+        &self,
+        mut read: ElectionSnapshot,
+        to: &Storage,
+        expected: Option<Epoch>,
+        Occasion { why, drains }: Occasion,
+    ) -> Result<Primary, Error> {
         let target = Target::Id(read.facts.repository);
         let (mut deadline, mut retry) = (Instant::now() + self.inner.request_timeout, RETRY);
-        let (mut held, mut has_asked) = (None, false);
+        let (mut held, mut has_asked) = (None, !drains);
         loop {
             self.ensure_database_current()?;
             let (facts, settings) = (&read.facts, &read.settings.settings);
@@ -73,7 +90,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 }
             }
             let proposal =
-                proposal(facts, settings, proposer, ElectorConfig::random_number(), Some(to.clone()), WHY, &[])?;
+                proposal(facts, settings, proposer, ElectorConfig::random_number(), Some(to.clone()), why, &[])?;
             let outcome = if retry == RETRY {
                 self.within(commit(|| self.inner.store.primary_cas(&proposal))).await
             } else {
@@ -84,8 +101,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             match outcome? {
                 CasOutcome::Won { epoch } => {
                     let elected = facts.led_by(to.clone(), Some(epoch));
-                    telemetry::primary_changed(&elected, facts.primary.as_ref(), WHY);
-                    if held.is_some() {
+                    telemetry::primary_changed(&elected, facts.primary.as_ref(), why);
+                    if held.is_some() || !drains {
                         self.announce(facts, &elected).await;
                     }
                     return Ok(elected);

@@ -14,6 +14,7 @@ use super::{
     reload::Reloadable,
     replication::Replications,
     write_groups::WriteGroups,
+    write_quorum::WriteQuorums,
 };
 use crate::{
     actors::{
@@ -169,6 +170,7 @@ pub(super) fn start_actors<T: Transport>(
         cluster: stored.cluster,
         replications: Replications::default(),
         write_groups: WriteGroups::default(),
+        write_quorums: WriteQuorums::default(),
     })
 }
 

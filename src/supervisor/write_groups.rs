@@ -1,30 +1,32 @@
-//! Acknowledged writes share transactions: while one transaction is stored, the next writes gather and are stored together. A
-//! write that meets no other is stored at once, in a transaction of its own, and so is one whose repository is locked.
+//! Group commit: while one transaction is stored, the next writes gather and are stored together. Writes that meet no others are
+//! stored at once, in a transaction of their own, and so are those whose repository is locked.
 
 use super::Supervisor;
 use crate::{
     error::Error,
-    rules::{
-        election::Fence,
-        ids::{RepositoryId, Storage},
-    },
-    store::{Acknowledged, AppliedWrite, Copies, Outcome, Refused, Store, StoreError, WriteResult},
+    rules::ids::RepositoryId,
+    store::{Acknowledged, AppliedWrite, Copies, Outcome, StoreError, StoreErrorKind, StoreOp, WriteResult},
 };
-use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
+use futures_util::future::join_all;
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard, mpsc, oneshot},
     time::timeout,
 };
 
-/// Maximum number of writes in one transaction, and of those that wait.
+/// Number of writes from which a transaction takes no further callers, and maximum number of callers that wait.
 const WRITES_MAX: (usize, usize) = (256, 4_096);
 /// Time after which the next transaction begins although the last one still runs: it may wait for a lock.
 const TURN_MAX: Duration = Duration::from_millis(100);
 
+const LOCKED: Outcome<WriteResult> = Outcome::Done(WriteResult::Locked);
+
+type Outcomes = Vec<Outcome<WriteResult>>;
+
+/// The writes of one caller.
 struct Waiting {
-    write: AppliedWrite,
-    /// `None`: the write is to be stored alone.
-    answer: oneshot::Sender<Result<Option<Acknowledged>, Error>>,
+    writes: Vec<AppliedWrite>,
+    answer: oneshot::Sender<Result<Outcomes, Error>>,
 }
 
 pub(super) struct WriteGroups {
@@ -41,71 +43,96 @@ impl Default for WriteGroups {
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
-    /// Stores a write, together with others if there are many.
-    pub(super) async fn store_write(
+    /// Stores writes in their order, together with those of other callers if there are many. Returns a result for each.
+    pub(super) async fn store_writes(
         &self,
-        repository: RepositoryId,
-        fence: &Fence,
-        applied: &BTreeSet<Storage>,
-    ) -> Result<Acknowledged, Error> {
-        let groups = &self.inner.write_groups;
-        let alone = || self.change(|| self.inner.store.write_acknowledge(repository, Some(fence), applied));
-        if let Ok(turn) = groups.turn.try_lock() {
-            return in_turn(alone(), turn).await;
+        writes: &[AppliedWrite],
+    ) -> Result<Vec<Result<Acknowledged, Error>>, Error> {
+        let outcomes = match self.inner.write_groups.turn.try_lock() {
+            Ok(turn) => in_turn(self.store_alone(writes), turn).await?,
+            Err(_) => self.store_in_group(writes.to_vec()).await?,
+        };
+        let mut locked = BTreeMap::<RepositoryId, Vec<AppliedWrite>>::new();
+        for (write, _) in writes.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == LOCKED) {
+            locked.entry(write.repository).or_default().push(write.clone());
         }
-        let write = AppliedWrite::new(repository, fence.clone(), applied.clone(), Copies::AtLeast(1));
+        let repeated =
+            locked.iter().map(async |(id, writes)| (*id, self.store_alone(writes).await.map(Vec::into_iter)));
+        let mut repeated: BTreeMap<_, _> = join_all(repeated).await.into_iter().collect();
+        let result_of = |(write, outcome): (&AppliedWrite, _)| match repeated.get_mut(&write.repository) {
+            Some(Ok(outcomes)) => result(outcomes.next().unwrap_or(LOCKED)),
+            Some(Err(error)) => Err(same(error)),
+            None => result(outcome),
+        };
+        Ok(writes.iter().zip(outcomes).map(result_of).collect())
+    }
+
+    async fn store_alone(&self, writes: &[AppliedWrite]) -> Result<Outcomes, Error> {
+        let store = &self.inner.store;
+        if let [AppliedWrite { repository, fence, applied, copies: Copies::AtLeast(1), .. }] = writes {
+            // All stores have this operation, and it is cheaper.
+            let single = async || {
+                let outcome = store.write_acknowledge(*repository, Some(fence), applied).await?;
+                Ok(all_or_none(vec![outcome.map(WriteResult::Acknowledged)]))
+            };
+            return self.change(single).await;
+        }
+        self.change(async || {
+            let what = "this store cannot count the copies of a write: it has no `writes_acknowledge`";
+            let unable = || StoreError::with_source(StoreOp::WritesAcknowledge, StoreErrorKind::Other, what);
+            store.writes_acknowledge(writes).await?.map(all_or_none).ok_or_else(unable)
+        })
+        .await
+    }
+
+    async fn store_in_group(&self, writes: Vec<AppliedWrite>) -> Result<Outcomes, Error> {
+        let groups = &self.inner.write_groups;
         let (answer, mut answered) = oneshot::channel();
-        groups.waiting.try_send(Waiting { write, answer }).map_err(|_| Error::Busy)?;
+        groups.waiting.try_send(Waiting { writes, answer }).map_err(|_| Error::Busy)?;
         let stored = async {
             loop {
                 let turn = tokio::select! {
                     biased;
-                    done = &mut answered => return done.unwrap_or(Err(Error::Stopped)),
+                    done = &mut answered => return done.unwrap_or(Err(Error::Contended)),
                     turn = Arc::clone(&groups.turn).lock_owned() => turn,
                 };
                 if turn.is_empty() {
-                    // This write is in a transaction that takes longer than its turn.
+                    // These writes are in a transaction that takes longer than its turn.
                     drop(turn);
-                    return answered.await.unwrap_or(Err(Error::Stopped));
+                    return answered.await.unwrap_or(Err(Error::Contended));
                 }
                 // A task of its own: the others get their answers even if this caller goes away.
                 drop(tokio::spawn(self.clone().store_group(turn)));
             }
         };
         let limit = self.inner.request_timeout;
-        match timeout(limit, stored).await.unwrap_or(Err(Error::Timeout(limit)))? {
-            Some(acknowledged) => Ok(acknowledged),
-            None => alone().await,
-        }
+        timeout(limit, stored).await.unwrap_or(Err(Error::Timeout(limit)))
     }
 
     async fn store_group(self, mut turn: OwnedMutexGuard<mpsc::Receiver<Waiting>>) {
-        let mut group = Vec::new();
-        while group.len() < WRITES_MAX.0
+        let (mut writes, mut callers) = (Vec::new(), Vec::new());
+        while writes.len() < WRITES_MAX.0
             && let Ok(one) = turn.try_recv()
         {
             // Those whose callers have given up are not stored.
             if !one.answer.is_closed() {
-                group.push(one);
+                callers.push((one.writes.len(), one.answer));
+                writes.extend(one.writes);
             }
         }
-        let (writes, answers): (Vec<AppliedWrite>, Vec<_>) =
-            group.into_iter().map(|one| (one.write, one.answer)).unzip();
-        if writes.is_empty() {
+        if callers.is_empty() {
             return;
         }
-        match in_turn(self.change(|| stored(&*self.inner.store, &writes)), turn).await {
-            Ok(outcomes) => {
-                for (answer, outcome) in answers.into_iter().zip(outcomes) {
-                    // Fails if the caller has gone.
-                    let _ = answer.send(result(outcome));
-                }
-            }
-            Err(error) => {
-                for answer in answers {
-                    let _ = answer.send(Err(same(&error)));
-                }
-            }
+        let stored = async || {
+            let outcomes = self.inner.store.writes_acknowledge(&writes).await?;
+            // A store of your own may only know single writes.
+            Ok(all_or_none(outcomes.unwrap_or_else(|| vec![LOCKED; writes.len()])))
+        };
+        let mut outcomes = in_turn(self.change(stored), turn).await.map(Vec::into_iter);
+        for (count, answer) in callers {
+            let own = outcomes.as_mut().map(|all| all.take(count).collect()).map_err(|error| same(error));
+            // Fails if the caller has gone.
+            let _ = answer.send(own);
         }
     }
 }
@@ -121,23 +148,18 @@ async fn in_turn<T>(transaction: impl Future<Output = T>, turn: impl Sized) -> T
     }
 }
 
-/// Stores all writes. A change of the era concerns all of them.
-async fn stored(store: &dyn Store, writes: &[AppliedWrite]) -> Result<Outcome<Vec<Outcome<WriteResult>>>, StoreError> {
-    // A store of your own may only know single writes.
-    let alone = || vec![Outcome::Done(WriteResult::Locked); writes.len()];
-    let outcomes = store.writes_acknowledge(writes).await?.unwrap_or_else(alone);
-    Ok(if outcomes.contains(&Outcome::EraChanged) { Outcome::EraChanged } else { Outcome::Done(outcomes) })
+/// A change of the era concerns all writes of a transaction.
+fn all_or_none(outcomes: Outcomes) -> Outcome<Outcomes> {
+    if outcomes.contains(&Outcome::EraChanged) { Outcome::EraChanged } else { Outcome::Done(outcomes) }
 }
 
-fn result(outcome: Outcome<WriteResult>) -> Result<Option<Acknowledged>, Error> {
+fn result(outcome: Outcome<WriteResult>) -> Result<Acknowledged, Error> {
     match outcome {
-        Outcome::Done(WriteResult::Acknowledged(acknowledged)) => Ok(Some(acknowledged)),
-        Outcome::Done(WriteResult::Locked) => Ok(None),
-        // The primary is one of the copies, unless its replica is outdated.
-        Outcome::Done(WriteResult::TooFewCopies { .. }) => Err(Error::Refused(Refused::OutdatedNodes)),
+        Outcome::Done(WriteResult::Acknowledged(acknowledged)) => Ok(acknowledged),
+        Outcome::Done(WriteResult::TooFewCopies { copies, needed }) => Err(Error::TooFewCopies { copies, needed }),
         Outcome::NotFound => Err(Error::RepositoryNotFound),
         Outcome::Stale(current) => Err(Error::StaleEpoch(current)),
-        Outcome::EraChanged => Err(Error::Contended),
+        Outcome::EraChanged | Outcome::Done(WriteResult::Locked) => Err(Error::Contended),
         Outcome::Refused(why) => Err(Error::Refused(why)),
     }
 }

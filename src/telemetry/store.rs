@@ -167,6 +167,7 @@ impl RepositoryStore for MeteredStore {
     timed! {
         RepositoryCreate: repository_create(new: &'a NewRepository) -> Outcome<Created>;
         RepositoryDelete: repository_delete(id: RepositoryId, fence: Option<&'a Fence>) -> Outcome<Deleted>;
+        RepositoryDelete: repository_discard(id: RepositoryId) -> Outcome<Deleted>;
         RepositoryRename: repository_rename(id: RepositoryId, fence: Option<&'a Fence>, to: &'a RelativePath) -> Outcome<()>;
         GenerationIncrement: generation_increment(
             id: RepositoryId, fence: Option<&'a Fence>, acknowledged: &'a BTreeSet<Storage>

@@ -223,3 +223,28 @@ async fn nodes_that_hold_no_writes_back_are_copied_to_as_before() {
     assert_eq!(replication.progress().wait_for(copied).await.unwrap().failed, 0);
     assert!(!up_to_date(&world).await.contains(&storage("g3")), "it counts as what it is");
 }
+
+#[actix::test]
+async fn writes_are_held_for_as_long_as_the_setting_allows() {
+    // A node repeats a copy whose source changes, so one takes longer while writes go on.
+    // These nodes do not drain, so the rest is copied twice.
+    for (with_writes, without, limit) in [(3_000, 800, 2_000), (9_000, 5_000, 12_000)] {
+        let world = World::new(Profile::Default);
+        let nodes = nodes(&world, true);
+        let one = busy_repository(&world, &nodes).await;
+        let transfer = move |replication| {
+            let nodes = nodes.clone();
+            async move {
+                let is_held = nodes.state.borrow().held_until.is_some();
+                sleep(ms(if is_held { without } else { with_writes })).await;
+                nodes.copy(replication).await
+            }
+        };
+        let mut options = ReplicationOptions::default();
+        options.write_hold = ms(limit);
+        one.start_replication(Arc::new(transfer), options).await.unwrap();
+        wait::until_async("g3 is up to date", LIMIT, async || up_to_date(&world).await.contains(&storage("g3"))).await;
+        one.stop().await;
+        tokio::time::resume();
+    }
+}

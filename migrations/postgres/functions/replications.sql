@@ -1,6 +1,8 @@
 -- The queue of replicas that need data.
 -- `src/store/commit_rules.rs` has the same rules for SQLite and for the store in memory.
 --
+-- `copies` is the number of replicas from which data can be copied. 0 marks an urgent one, for which a write waits, and sorts it first.
+--
 -- Locks: a transaction locks rows of `replications` in order of id, and before it locks a row of `repositories`. One that holds a
 -- repository's row skips locked rows of `replications`. So no two transactions wait for each other.
 
@@ -79,7 +81,7 @@ BEGIN
     WITH moved AS (
         SELECT q.id, n.copies FROM unnest(ids, places, current) AS n (repository_id, target, copies)
         JOIN replications q USING (repository_id, target)
-        WHERE q.repository_id BETWEEN scanned[1] AND scanned[cardinality(scanned)] AND q.copies <> n.copies
+        WHERE q.repository_id BETWEEN scanned[1] AND scanned[cardinality(scanned)] AND q.copies NOT IN (n.copies, 0)
         FOR UPDATE OF q SKIP LOCKED
     ) UPDATE replications q SET copies = moved.copies FROM moved WHERE q.id = moved.id;
     FOR one IN
@@ -112,12 +114,14 @@ END $$;
 COMMENT ON FUNCTION quorate_replications_find IS
     'Scans the next repositories by id, or one by its path, and queues replicas that are missing or outdated.';
 
--- One claim at a time, because the limits for each node hold for all supervisors.
-CREATE OR REPLACE FUNCTION quorate_replications_claim(
-    own_name text, own bigint, nodes json, size bigint, per_node bigint, lease_ms bigint
+-- One claim at a time, because the limits for each node hold for all supervisors. Urgent replicas may exceed `size` by `reserve`.
+CREATE OR REPLACE FUNCTION quorate_replications_take(
+    own_name text, own bigint, nodes json, size bigint, per_node bigint, lease_ms bigint, reserve bigint
 ) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
     depth CONSTANT bigint := 200;
+    per_urgent CONSTANT bigint := per_node * CASE WHEN reserve > 0 THEN 2 ELSE 1 END;
+    most bigint;
     moment timestamptz;
     ends timestamptz;
     beside boolean := EXISTS (SELECT FROM settings WHERE profile = 'praefect');
@@ -129,7 +133,7 @@ DECLARE
     stuck bigint[] := '{}';
     claimed json[] := '{}';
 BEGIN
-    IF size < 1 OR per_node < 1 OR NOT EXISTS (SELECT FROM supervisors WHERE name = own_name AND incarnation = own) THEN
+    IF size + reserve < 1 OR per_node < 1 OR NOT EXISTS (SELECT FROM supervisors WHERE name = own_name AND incarnation = own) THEN
         RETURN '[]';
     END IF;
     PERFORM pg_advisory_xact_lock(hashtextextended(quorate_scoped('replications'), 0));
@@ -148,12 +152,14 @@ BEGIN
             WHERE f.free_at IS NULL AND f.virtual_storage = n.virtual_storage AND f.target = n.storage
             ORDER BY f.copies, f.id DESC LIMIT depth) q
         WHERE (SELECT count(*) FROM replications c WHERE c.supervisor IS NOT NULL
-               AND c.virtual_storage = n.virtual_storage AND c.target = n.storage) < per_node
+               AND c.virtual_storage = n.virtual_storage AND c.target = n.storage)
+              < CASE WHEN q.copies = 0 THEN per_urgent ELSE per_node END
         ORDER BY q.copies, q.id DESC
     LOOP
-        EXIT WHEN cardinality(claimed) >= size;
+        EXIT WHEN cardinality(claimed) >= CASE WHEN one.copies = 0 THEN least(size + reserve, 100) ELSE size END;
+        most := CASE WHEN one.copies = 0 THEN per_urgent ELSE per_node END;
         CONTINUE WHEN (SELECT count(*) FROM replications WHERE supervisor IS NOT NULL
-                       AND virtual_storage = one.virtual_storage AND target = one.target) >= per_node;
+                       AND virtual_storage = one.virtual_storage AND target = one.target) >= most;
         SELECT * INTO held FROM repositories WHERE repository_id = one.repository_id;
         marked := quorate_marked(one.repository_id);
         IF held.generation IS NULL OR one.target = ANY (marked)
@@ -171,7 +177,7 @@ BEGIN
               AND (one.virtual_storage, s.storage::text) IN (
                   SELECT virtual_storage, storage FROM json_to_recordset(nodes) AS n (virtual_storage text, storage text))
               AND (SELECT count(*) FROM replications c WHERE c.supervisor IS NOT NULL
-                   AND c.virtual_storage = one.virtual_storage AND c.source = s.storage) < per_node
+                   AND c.virtual_storage = one.virtual_storage AND c.source = s.storage) < most
             ORDER BY s.storage IS DISTINCT FROM held."primary", s.storage COLLATE "C" LIMIT 1);
         IF sender IS NULL THEN
             stuck := stuck || one.id;
@@ -187,12 +193,13 @@ BEGIN
             END IF;
         END IF;
         UPDATE replications SET free_at = ends, set_at = moment, supervisor = own_name, incarnation = own, source = sender,
-            job = taken, attempts = attempts + 1
+            job = taken, attempts = attempts + 1, first_try = coalesce(first_try, moment)
         WHERE id = one.id;
         claimed := claimed || json_build_object(
             'id', one.id, 'repository', one.repository_id, 'virtual_storage', one.virtual_storage,
             'relative_path', held.relative_path, 'replica_path', held.replica_path, 'target', one.target, 'source', sender,
-            'generation', held.generation, 'epoch', held.primary_epoch, 'primary', held."primary", 'attempt', one.attempts + 1);
+            'generation', held.generation, 'epoch', held.primary_epoch, 'primary', held."primary", 'attempt', one.attempts + 1,
+            'urgent', one.copies = 0);
     END LOOP;
     -- Pauses replicas that cannot be copied now, if there are so many that they hide the others.
     IF cardinality(claimed) = 0 AND cardinality(stuck) >= depth THEN
@@ -201,8 +208,34 @@ BEGIN
     END IF;
     RETURN array_to_json(claimed);
 END $$;
-COMMENT ON FUNCTION quorate_replications_claim IS
+COMMENT ON FUNCTION quorate_replications_take IS
     'Claims replicas that this supervisor copies. At most `depth` are read for each receiving node.';
+
+CREATE OR REPLACE FUNCTION quorate_replications_claim(
+    own_name text, own bigint, nodes json, size bigint, per_node bigint, lease_ms bigint
+) RETURNS json LANGUAGE sql VOLATILE AS $$
+    SELECT quorate_replications_take(own_name, own, nodes, size, per_node, lease_ms, 0);
+$$;
+COMMENT ON FUNCTION quorate_replications_claim IS 'Claims replicas for a supervisor of an earlier version.';
+
+CREATE OR REPLACE FUNCTION quorate_replications_prioritize(repository bigint, targets json) RETURNS boolean
+LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    UPDATE replications SET copies = 0, free_at = NULL WHERE id = ANY (ARRAY(
+        SELECT id FROM replications
+        WHERE repository_id = repository AND supervisor IS NULL AND target IN (SELECT json_array_elements_text(targets))
+          AND (copies <> 0 OR free_at IS NOT NULL)
+        FOR UPDATE SKIP LOCKED));
+    RETURN FOUND;
+END $$;
+COMMENT ON FUNCTION quorate_replications_prioritize IS 'Makes queued replicas of a repository urgent, and ends their pauses.';
+
+CREATE OR REPLACE FUNCTION quorate_replications_resume(storage_of text, size bigint) RETURNS void
+LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    UPDATE replications SET free_at = NULL WHERE id = ANY (ARRAY(
+        SELECT id FROM replications WHERE free_at IS NOT NULL AND supervisor IS NULL AND virtual_storage = storage_of
+        ORDER BY copies LIMIT size FOR UPDATE SKIP LOCKED));
+END $$;
+COMMENT ON FUNCTION quorate_replications_resume IS 'Ends the pauses of queued replicas in a virtual storage.';
 
 CREATE OR REPLACE FUNCTION quorate_replications_renew(own_name text, own bigint, claims json, lease_ms bigint) RETURNS json
 LANGUAGE plpgsql VOLATILE AS $$
@@ -251,8 +284,7 @@ BEGIN
         counts := quorate_era_holds();
     END IF;
     IF counts AND copied IS NOT NULL THEN
-        IF NOT EXISTS (SELECT FROM storage_repositories WHERE repository_id = held.repository_id
-                       AND storage = queued.target AND generation >= copied) THEN
+        IF quorate_copy_raises(held, queued.target, copied) THEN
             INSERT INTO storage_repositories (virtual_storage, relative_path, storage, generation, repository_id)
             VALUES (held.virtual_storage, held.relative_path, queued.target, copied, held.repository_id)
             ON CONFLICT (repository_id, storage) DO UPDATE
@@ -279,7 +311,8 @@ BEGIN
     ELSE
         UPDATE replications SET supervisor = NULL, incarnation = NULL, source = NULL, job = NULL,
             free_at = CASE WHEN counts AND failure IS NOT NULL THEN clock_timestamp() + pause_ms * interval '1 millisecond' END,
-            set_at = clock_timestamp(), error = coalesce(failure, error),
+            set_at = clock_timestamp(), error = coalesce(nullif(failure, ''), error), copies = coalesce(current, copies),
+            tries = tries + (copied IS NOT NULL OR coalesce(failure, '') <> '')::integer,
             attempts = CASE WHEN counts AND copied IS NOT NULL THEN 0
                             WHEN copied IS NULL AND failure IS NULL THEN attempts - 1 ELSE attempts END
         WHERE id = claim;

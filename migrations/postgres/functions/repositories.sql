@@ -80,25 +80,42 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION quorate_repository_create IS 'Creates a repository with its replicas and assignments.';
 
+CREATE OR REPLACE FUNCTION quorate_repository_remove(held repositories) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+    places json := (SELECT coalesce(json_agg(storage ORDER BY storage COLLATE "C"), '[]'::json)
+                    FROM storage_repositories WHERE repository_id = held.repository_id);
+BEGIN
+    PERFORM quorate_end_marks(held.repository_id, NULL, 'cancelled');
+    DELETE FROM repositories WHERE repository_id = held.repository_id;
+    RETURN json_build_object('outcome', 'done', 'replica_path', held.replica_path, 'storages', places);
+END $$;
+COMMENT ON FUNCTION quorate_repository_remove IS 'Deletes a repository that the caller has locked.';
+
 CREATE OR REPLACE FUNCTION quorate_repository_delete(repository bigint, own_epoch bigint, own_primary text) RETURNS json
 LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
     held repositories%ROWTYPE;
-    answer json;
-    places json;
 BEGIN
     SELECT * INTO held FROM repositories WHERE repository_id = repository FOR UPDATE;
-    answer := quorate_fence(held, own_epoch, own_primary);
-    IF answer IS NOT NULL THEN
-        RETURN answer;
-    END IF;
-    places := (SELECT coalesce(json_agg(storage ORDER BY storage COLLATE "C"), '[]'::json)
-               FROM storage_repositories WHERE repository_id = repository);
-    PERFORM quorate_end_marks(repository, NULL, 'cancelled');
-    DELETE FROM repositories WHERE repository_id = repository;
-    RETURN json_build_object('outcome', 'done', 'replica_path', held.replica_path, 'storages', places);
+    RETURN coalesce(quorate_fence(held, own_epoch, own_primary), quorate_repository_remove(held));
 END $$;
 COMMENT ON FUNCTION quorate_repository_delete IS 'Deletes a repository.';
+
+CREATE OR REPLACE FUNCTION quorate_repository_discard(repository bigint) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+    held repositories%ROWTYPE;
+BEGIN
+    SELECT * INTO held FROM repositories WHERE repository_id = repository FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN json_build_object('outcome', 'not_found');
+    ELSIF held.generation IS DISTINCT FROM 0 THEN
+        RETURN quorate_refused('facts_moved');
+    ELSIF NOT quorate_era_holds() THEN
+        RETURN json_build_object('outcome', 'era_changed');
+    END IF;
+    RETURN quorate_repository_remove(held);
+END $$;
+COMMENT ON FUNCTION quorate_repository_discard IS 'Deletes a repository that was never written to.';
 
 CREATE OR REPLACE FUNCTION quorate_repository_rename(repository bigint, own_epoch bigint, own_primary text, wanted text)
 RETURNS json LANGUAGE plpgsql VOLATILE AS $$
@@ -192,204 +209,6 @@ BEGIN
     RETURN json_build_object('outcome', 'done');
 END $$;
 COMMENT ON FUNCTION quorate_storage_update IS 'Changes the priority of a storage, or whether it drains.';
-
--- Generations of replicas: who has the current data.
-
--- `copies` is the number of up-to-date replicas that must have applied the write. Without it more than half of the assigned storages
--- must, or of `configured` ones if none are assigned; without both one is enough.
-CREATE OR REPLACE FUNCTION quorate_write_acknowledge(
-    repository bigint, own_epoch bigint, own_primary text, acknowledged json, copies integer, configured integer
-) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
-DECLARE
-    held repositories%ROWTYPE;
-    answer json;
-    storages text[] := ARRAY(SELECT json_array_elements_text(acknowledged));
-    needed bigint := copies;
-    applied bigint;
-    moved bigint;
-    outdated bigint;
-BEGIN
-    SELECT * INTO held FROM repositories WHERE repository_id = repository FOR NO KEY UPDATE;
-    answer := quorate_fence(held, own_epoch, own_primary);
-    IF answer IS NOT NULL THEN
-        RETURN answer;
-    END IF;
-    IF own_epoch IS NOT NULL THEN
-        IF NOT own_primary = ANY (storages) THEN
-            RETURN quorate_refused('primary_not_acknowledged');
-        ELSIF NOT EXISTS (SELECT FROM storage_repositories WHERE repository_id = repository AND storage = own_primary
-                          AND generation = held.generation) THEN
-            RETURN quorate_refused('outdated_nodes');
-        END IF;
-    END IF;
-    IF configured IS NOT NULL THEN
-        SELECT coalesce(nullif(count(*), 0), configured) / 2 + 1 INTO needed
-        FROM repository_assignments WHERE repository_id = repository;
-    END IF;
-    IF needed IS NOT NULL THEN
-        SELECT count(*) INTO applied FROM storage_repositories
-        WHERE repository_id = repository AND storage = ANY (storages) AND generation = held.generation;
-        IF applied < needed THEN
-            RETURN json_build_object('outcome', 'done', 'copies', applied, 'needed', needed);
-        END IF;
-    END IF;
-    PERFORM set_config('quorate.quiet', 'on', true);
-    UPDATE storage_repositories SET generation = generation + 1
-    WHERE repository_id = repository AND storage = ANY (storages) AND generation = held.generation;
-    GET DIAGNOSTICS moved = ROW_COUNT;
-    IF moved > 0 THEN
-        UPDATE repositories SET generation = generation + 1 WHERE repository_id = repository;
-    END IF;
-    PERFORM set_config('quorate.quiet', 'off', true);
-    IF moved = 0 THEN
-        RETURN quorate_refused('outdated_nodes');
-    END IF;
-    outdated := (SELECT max(generation) FROM storage_repositories
-                 WHERE repository_id = repository AND generation <= held.generation);
-    -- The set of up-to-date replicas has changed: one missed this write, or another writer had put one ahead.
-    IF outdated = held.generation
-        OR moved <> (SELECT count(*) FROM storage_repositories
-                     WHERE repository_id = repository AND generation = held.generation + 1) THEN
-        PERFORM quorate_announce('replicas', quorate_key(held.virtual_storage, held.relative_path, repository));
-        PERFORM quorate_announce_unfit(ARRAY[repository]);
-        PERFORM quorate_repositories_changed(ARRAY[repository]);
-    END IF;
-    RETURN json_build_object('outcome', 'done', 'generation', held.generation + 1, 'outdated', outdated);
-END $$;
-COMMENT ON FUNCTION quorate_write_acknowledge IS
-    'Acknowledges a write. `outdated` in the answer is the highest generation of a replica that lacks it.';
-
-CREATE OR REPLACE FUNCTION quorate_generation_increment(
-    repository bigint, own_epoch bigint, own_primary text, acknowledged json
-) RETURNS json LANGUAGE sql VOLATILE AS $$
-    SELECT quorate_write_acknowledge(repository, own_epoch, own_primary, acknowledged, NULL, NULL);
-$$;
-COMMENT ON FUNCTION quorate_generation_increment IS 'Acknowledges a write, however many replicas applied it.';
-
--- Each write is an array of the parameters of `quorate_write_acknowledge`. Most writes were applied by all replicas, which are all up to
--- date: those count together, the others one after the other. If another transaction holds a repository for 50 ms, the writes of the others
--- do not wait for it: its own are to be repeated alone.
-CREATE OR REPLACE FUNCTION quorate_writes_acknowledge(writes json) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
-DECLARE
-    entry record;
-    listed jsonb := writes;
-    answers json[] := array_fill(NULL::json, ARRAY[json_array_length(writes)]);
-    ids bigint[] := ARRAY(SELECT DISTINCT (write ->> 0)::bigint FROM jsonb_array_elements(listed) AS write);
-    obtained bigint[] := '{}';
-    locked bigint[];
-    -- Repositories whose writes count together, with their generations and the numbers of writes.
-    usual bigint[] := '{}';
-    before bigint[];
-    counts bigint[];
-BEGIN
-    FOR attempt IN 1..25 LOOP
-        locked := '{}';
-        EXIT WHEN cardinality(ids) = 1;
-        obtained := obtained || ARRAY(
-            SELECT repository_id FROM repositories WHERE repository_id = ANY (ids) AND repository_id <> ALL (obtained)
-            FOR NO KEY UPDATE SKIP LOCKED);
-        EXIT WHEN cardinality(obtained) = cardinality(ids);
-        locked := ARRAY(
-            SELECT repository_id FROM repositories WHERE repository_id = ANY (ids) AND repository_id <> ALL (obtained));
-        EXIT WHEN locked = '{}';
-        PERFORM pg_sleep(0.002);
-    END LOOP;
-    IF cardinality(ids) = 1 THEN
-        PERFORM FROM repositories WHERE repository_id = ANY (ids) FOR NO KEY UPDATE;
-    END IF;
-    IF quorate_era_holds() THEN
-        SELECT coalesce(array_agg(id), '{}'), array_agg(generation), array_agg(count) INTO usual, before, counts
-        FROM (
-            SELECT held.repository_id AS id, held.generation, count(*) AS count
-            FROM repositories held
-            JOIN jsonb_array_elements(listed) AS write ON held.repository_id = (write ->> 0)::bigint,
-            LATERAL (
-                SELECT count(*) AS copies, bool_and(s.generation = held.generation AND write -> 3 ? s.storage) AS are_current,
-                       bool_or(s.storage = held."primary") AS has_primary
-                FROM storage_repositories s WHERE s.repository_id = held.repository_id
-            ) AS replicas
-            WHERE held.repository_id = ANY (ids) AND held.repository_id <> ALL (locked)
-            GROUP BY held.repository_id
-            HAVING bool_and(
-                coalesce(held.primary_epoch = (write ->> 1)::bigint AND held."primary" = write ->> 2
-                         AND replicas.are_current AND replicas.has_primary, false)
-                AND replicas.copies >= CASE WHEN write ->> 5 IS NULL THEN coalesce((write ->> 4)::bigint, 1) ELSE (
-                    SELECT coalesce(nullif(count(*), 0), (write ->> 5)::bigint) / 2 + 1
-                    FROM repository_assignments a WHERE a.repository_id = held.repository_id
-                ) END)
-        ) AS found;
-    END IF;
-    IF usual <> '{}' THEN
-        PERFORM set_config('quorate.quiet', 'on', true);
-        UPDATE storage_repositories SET generation = generation + counts[array_position(usual, repository_id)]
-        WHERE repository_id = ANY (usual);
-        UPDATE repositories SET generation = generation + counts[array_position(usual, repository_id)]
-        WHERE repository_id = ANY (usual);
-        PERFORM set_config('quorate.quiet', 'off', true);
-    END IF;
-    IF cardinality(usual) + cardinality(locked) < cardinality(ids) THEN
-        FOR entry IN
-            SELECT write, position::integer FROM jsonb_array_elements(listed) WITH ORDINALITY AS listed (write, position)
-            WHERE (write ->> 0)::bigint <> ALL (usual || locked) ORDER BY (write ->> 0)::bigint, position
-        LOOP
-            answers[entry.position] := quorate_write_acknowledge(
-                (entry.write ->> 0)::bigint, (entry.write ->> 1)::bigint, entry.write ->> 2, (entry.write -> 3)::json,
-                (entry.write ->> 4)::integer, (entry.write ->> 5)::integer);
-        END LOOP;
-    END IF;
-    RETURN json_build_object('results', (
-        SELECT coalesce(json_agg(
-            coalesce(answers[position], json_build_object(
-                'outcome', 'done', 'generation', before[array_position(usual, id)] + number, 'outdated', NULL,
-                'locked', id = ANY (locked)))
-            ORDER BY position), '[]')
-        FROM (
-            SELECT position, id, row_number() OVER (PARTITION BY id ORDER BY position) AS number
-            FROM jsonb_array_elements(listed) WITH ORDINALITY AS listed (write, position),
-                 LATERAL (SELECT (write ->> 0)::bigint AS id) AS of
-        ) AS counted));
-END $$;
-COMMENT ON FUNCTION quorate_writes_acknowledge IS 'Acknowledges several writes.';
-
-CREATE OR REPLACE FUNCTION quorate_generation_set(
-    repository bigint, own_epoch bigint, own_primary text, place text, wanted bigint
-) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
-DECLARE
-    held repositories%ROWTYPE;
-    answer json;
-BEGIN
-    SELECT * INTO held FROM repositories WHERE repository_id = repository FOR NO KEY UPDATE;
-    answer := quorate_fence(held, own_epoch, own_primary);
-    IF answer IS NOT NULL THEN
-        RETURN answer;
-    END IF;
-    INSERT INTO storage_repositories (virtual_storage, relative_path, storage, generation, repository_id)
-    VALUES (held.virtual_storage, held.relative_path, place, wanted, repository)
-    ON CONFLICT (repository_id, storage) DO UPDATE
-        SET generation = excluded.generation, relative_path = excluded.relative_path;
-    UPDATE repositories SET generation = wanted WHERE repository_id = repository AND coalesce(generation, -1) < wanted;
-    RETURN json_build_object('outcome', 'done');
-END $$;
-COMMENT ON FUNCTION quorate_generation_set IS 'Sets the generation of one replica.';
-
-CREATE OR REPLACE FUNCTION quorate_copy_record(
-    repository bigint, own_epoch bigint, own_primary text, place text, copied bigint
-) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
-DECLARE
-    held repositories%ROWTYPE;
-    answer json;
-BEGIN
-    SELECT * INTO held FROM repositories WHERE repository_id = repository FOR NO KEY UPDATE;
-    answer := quorate_fence(held, own_epoch, own_primary);
-    IF answer IS NOT NULL THEN
-        RETURN answer;
-    ELSIF EXISTS (SELECT FROM storage_repositories
-                  WHERE repository_id = repository AND storage = place AND generation >= copied) THEN
-        RETURN json_build_object('outcome', 'done');
-    END IF;
-    RETURN quorate_generation_set(repository, own_epoch, own_primary, place, copied);
-END $$;
-COMMENT ON FUNCTION quorate_copy_record IS 'Raises the generation of one replica after a copy. Never lowers it.';
 
 -- There is one mark for each path (`delete_replica_unique_index`). A Praefect may set it without a lock on the repository, or have left
 -- one there for an earlier repository of this path.

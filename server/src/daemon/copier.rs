@@ -31,6 +31,8 @@ pub(crate) struct CopierSettings {
     longest_pause: Option<Duration>,
     #[serde(deserialize_with = "time")]
     full_scan: Option<Duration>,
+    #[serde(deserialize_with = "time")]
+    write_hold: Option<Duration>,
 }
 
 fn time<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Duration>, D::Error> {
@@ -47,6 +49,7 @@ impl Default for CopierSettings {
             first_pause: None,
             longest_pause: None,
             full_scan: None,
+            write_hold: None,
         }
     }
 }
@@ -72,6 +75,7 @@ impl CopierSettings {
         options.first_pause = self.first_pause.unwrap_or(FIRST_PAUSE);
         options.longest_pause = self.longest_pause.unwrap_or(options.longest_pause);
         options.full_scan = self.full_scan.unwrap_or(options.full_scan);
+        options.write_hold = self.write_hold.unwrap_or(options.write_hold);
         options
     }
 }

@@ -111,6 +111,11 @@ impl Cache<Replicas> {
         looked
     }
 
+    /// The entry itself, if it may be served. It is the same allocation until a change is reported.
+    pub(crate) fn stored(&self, target: &Target) -> Option<Arc<UpToDate>> {
+        self.entry(target, false).map(|(found, ..)| found)
+    }
+
     /// Returns whether the status changed.
     pub(crate) fn set_status(&self, status: FeedStatus) -> bool {
         self.kind.status.send_if_modified(|known| {

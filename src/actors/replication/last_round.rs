@@ -5,7 +5,7 @@
 
 use super::transfer::{Recorder, StartTransfer, TransferError};
 use crate::{
-    rules::{election::Target, epoch::Generation, replication::WRITES_HELD},
+    rules::{election::Target, epoch::Generation},
     store::{ClaimedReplication, Store},
 };
 use std::{
@@ -15,28 +15,34 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 /// Maximum time for a node's answer. It first waits up to 50 ms for the writes under way.
 const ANSWER: Duration = Duration::from_millis(200);
 
+/// How long a node holds writes back if the hold is not renewed, and the pause between renewals.
+const HOLD: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(500));
+
 /// Why the last round failed. The copy is repeated after a pause, which grows.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the repository is written to all the time, and the rest was not copied while writes were held back for {WRITES_HELD:?}"
+    "the repository is written to all the time, and the rest was not copied while writes were held back for {0:?}, the limit in \
+     `write_hold`"
 )]
-struct TooSlow;
+struct TooSlow(Duration);
 
 pub(super) struct LastRound {
     store: Arc<dyn Store>,
     transfers: Arc<dyn StartTransfer>,
+    limit: Duration,
     /// Whether the primary was asked to hold writes back.
     has_asked: AtomicBool,
 }
 
 impl LastRound {
     pub(super) fn new(recorder: &Recorder, transfers: Arc<dyn StartTransfer>) -> Self {
-        Self { store: recorder.store.clone(), transfers, has_asked: AtomicBool::new(false) }
+        let (store, limit) = (recorder.store.clone(), recorder.options.write_hold);
+        Self { store, transfers, limit, has_asked: AtomicBool::new(false) }
     }
 
     /// Copies what was written during the last copy, until nothing is missing. Sets the generation of `replica` to that of the
@@ -45,20 +51,34 @@ impl LastRound {
         if self.later_generation(replica).await.is_none() {
             return Ok(());
         }
-        // The hold begins later than this, so it lasts until then at least.
-        let until = Instant::now() + WRITES_HELD;
         self.has_asked.store(true, Ordering::Relaxed);
-        if !timeout(ANSWER, self.transfers.hold_writes(replica, WRITES_HELD)).await.unwrap_or(false) {
+        let held = replica.clone();
+        let hold = async || timeout(ANSWER, self.transfers.hold_writes(&held, HOLD.0)).await.unwrap_or(false);
+        if !hold().await {
             return Ok(());
         }
-        // Writes that were under way may still be acknowledged. Then one more copy is needed.
-        while let Some(generation) = self.later_generation(replica).await {
-            let wanted = ClaimedReplication { generation, ..replica.clone() };
-            let Some(transfer) = self.transfers.start(&wanted) else { break };
-            timeout_at(until, transfer).await.map_err(|_| TooSlow)??;
-            *replica = wanted;
+        let renewing = async {
+            loop {
+                sleep(HOLD.1).await;
+                hold().await;
+            }
+        };
+        let copying = async {
+            self.transfers.finish_writes(&held).await;
+            // Writes that were under way may still be acknowledged. Then one more copy is needed.
+            while let Some(generation) = self.later_generation(replica).await {
+                let wanted = ClaimedReplication { generation, ..replica.clone() };
+                let Some(transfer) = self.transfers.start(&wanted) else { break };
+                transfer.await?;
+                *replica = wanted;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            copied = timeout(self.limit, copying) => copied.map_err(|_| TooSlow(self.limit))?,
+            never = renewing => never,
         }
-        Ok(())
     }
 
     /// Lets writes go on. Without an answer the hold ends by itself.
@@ -72,7 +92,7 @@ impl LastRound {
     /// the data that was copied counts as what it is.
     async fn later_generation(&self, replica: &ClaimedReplication) -> Option<Generation> {
         let target = Target::Id(replica.repository);
-        let facts = timeout(WRITES_HELD, self.store.election_facts(&target)).await.ok()?.ok()??.facts;
+        let facts = timeout(HOLD.0, self.store.election_facts(&target)).await.ok()?.ok()??.facts;
         let generation = facts.generation.filter(|generation| *generation != replica.generation)?;
         let has_all = facts.replicas.iter().any(|one| one.storage == replica.source && one.generation == generation);
         has_all.then_some(generation)

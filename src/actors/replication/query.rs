@@ -3,7 +3,7 @@
 use super::transfer::Recorder;
 use crate::{
     rules::{
-        ids::{NodeId, Storage, Voter},
+        ids::{NodeId, Storage, VirtualStorage, Voter},
         replication::Scan,
         time::Timestamp,
     },
@@ -21,8 +21,8 @@ const SCAN_BATCH: u32 = 500;
 /// The answer to a query. Errors are text, because they are only logged.
 pub(super) enum Answered {
     Scanned(Scan, Result<ReplicationsFound, String>),
-    /// With the maximum number of replicas.
-    Claimed(Voter, u32, Result<Vec<ClaimedReplication>, String>),
+    /// With the maximum number of replicas. Says of each whether it is urgent.
+    Claimed(Voter, u32, Result<Vec<(ClaimedReplication, bool)>, String>),
     Counted(Result<BTreeMap<NodeId, u64>, String>),
     /// With the claims to renew. Contains those that were.
     Renewed(BTreeSet<ReplicationId>, Result<BTreeSet<ReplicationId>, String>),
@@ -65,9 +65,20 @@ impl Query {
         Self { sent, answer: Box::pin(answer) }
     }
 
-    pub(super) fn claim(sent: Timestamp, recorder: Recorder, claim: ReplicationClaim) -> Self {
+    /// First ends the pauses in the virtual storages `resumed`.
+    pub(super) fn claim(
+        sent: Timestamp,
+        recorder: Recorder,
+        claim: ReplicationClaim,
+        reserve: u32,
+        resumed: BTreeSet<VirtualStorage>,
+    ) -> Self {
         let answer = async move {
-            let claimed = recorder.call(|store| store.replications_claim(&claim)).await;
+            for of in &resumed {
+                // After an error the pauses end by themselves, or when a write waits.
+                let _ = recorder.call(|store| store.replications_resume(of)).await;
+            }
+            let claimed = recorder.call(|store| store.replications_claim_with_reserve(&claim, reserve)).await;
             Answered::Claimed(claim.voter, claim.limit, claimed)
         };
         Self { sent, answer: Box::pin(answer) }

@@ -79,6 +79,8 @@ pub(crate) struct ReplicationState {
     events: broadcast::Sender<ReplicationEvent>,
     stopping: watch::Sender<bool>,
     stopped: watch::Sender<bool>,
+    /// Signals that a queued replica has become urgent.
+    urgent: watch::Sender<()>,
     /// The claims of the running actor, which its successor releases.
     held: watch::Sender<BTreeMap<ReplicationId, (Voter, Arc<ClaimedReplication>)>>,
 }
@@ -90,6 +92,7 @@ impl ReplicationState {
             events: broadcast::Sender::new(EVENTS_MAX),
             stopping: watch::Sender::new(false),
             stopped: watch::Sender::new(false),
+            urgent: watch::Sender::default(),
             held: watch::Sender::default(),
         })
     }
@@ -102,6 +105,13 @@ impl ReplicationState {
     }
     pub(super) fn stopping(&self) -> watch::Receiver<bool> {
         self.stopping.subscribe()
+    }
+    pub(super) fn urgent(&self) -> watch::Receiver<()> {
+        self.urgent.subscribe()
+    }
+    /// Has the actor look at the queue.
+    pub(crate) fn claim_now(&self) {
+        self.urgent.send_replace(());
     }
     pub(crate) fn has_stopped(&self) -> bool {
         *self.stopped.borrow()

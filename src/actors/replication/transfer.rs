@@ -39,6 +39,8 @@ pub(crate) trait StartTransfer: Send + Sync {
     fn start(&self, replica: &ClaimedReplication) -> Option<Transfer>;
     /// Asks the primary of the replica's repository to hold writes back; a time of zero ends that. Returns whether it does.
     fn hold_writes(&self, replica: &ClaimedReplication, lasting: Duration) -> BoxFuture<'static, bool>;
+    /// Returns when the writes that the primary had begun have ended, and had time to be acknowledged.
+    fn finish_writes(&self, replica: &ClaimedReplication) -> BoxFuture<'static, ()>;
 }
 
 /// Attempts to record a result, and the pauses between them. A copy of a large repository should not be lost
@@ -53,6 +55,11 @@ enum Interrupted {
     #[error("the transfer panicked: {0}")]
     Panic(String),
 }
+
+/// A transfer's error that says that the repository has got its first primary, under which it is repeated at once.
+#[derive(Debug, thiserror::Error)]
+#[error("the repository had no primary yet")]
+pub(crate) struct FirstElection;
 
 /// The parts that all transfers need.
 #[derive(Clone)]
@@ -111,6 +118,7 @@ impl Recorder {
             .await
             {
                 Ok(Ok(())) => Outcome::Copied,
+                Ok(Err(error)) if error.is::<FirstElection>() => Outcome::Cancelled(CancelReason::NotRecorded),
                 Ok(Err(error)) => {
                     Outcome::Failed { error: Arc::from(error), pause: self.options.pause(replica.attempt, jitter) }
                 }
@@ -127,8 +135,7 @@ impl Recorder {
 
     /// Returns a claimed replica to the queue, from where it can be claimed after the pause.
     pub(super) async fn postpone(self, voter: Voter, replica: Arc<ClaimedReplication>, pause: Duration) -> Ended {
-        let why = "its repository is written to while it is copied".to_owned();
-        let result = ReplicationResult::Failed { why, pause };
+        let result = ReplicationResult::Failed { why: String::new(), pause };
         let ended = self.call(|store| store.replication_end(&voter, &replica, &result)).await;
         // After an error the claim expires by itself.
         let _ = ended.inspect_err(|error| telemetry::replication_query_failed(error));

@@ -106,6 +106,8 @@ enum Event {
     Changed(Result<Change, RecvError>),
     /// The supervisor's state may have changed.
     Observe,
+    /// A write waits for a queued replica.
+    Urgent,
 }
 
 struct Replication {
@@ -119,6 +121,8 @@ struct Replication {
     repeats: Repeats<(RepositoryId, Storage)>,
     /// The nodes that can send and receive data.
     nodes: BTreeSet<NodeId>,
+    /// The virtual storages whose pauses end with the next claim, because a node has come or gone.
+    resumed: BTreeSet<VirtualStorage>,
     running: BTreeMap<ReplicationId, Running>,
     tasks: JoinSet<Ended>,
     query: Option<Query>,
@@ -143,7 +147,7 @@ pub(super) async fn replicate(config: ReplicatorConfig) {
         signals(shared.settling.subscribe()),
         signals(stopping.clone()),
     ]);
-    let mut changes = config.changes.changes();
+    let (mut changes, mut urgent) = (config.changes.changes(), config.state.urgent());
     let mut work = Replication::new(config);
     work.release_abandoned().await;
     work.observe();
@@ -155,6 +159,7 @@ pub(super) async fn replicate(config: ReplicatorConfig) {
             (sent, answer) = Query::answered(&mut work.renewal) => Event::Answered(sent, answer),
             Some(ended) = work.tasks.join_next() => Event::Ended(ended),
             change = changes.recv() => Event::Changed(change),
+            Ok(()) = urgent.changed() => Event::Urgent,
             Some(()) = wakeups.next() => Event::Observe,
             () = sleep(wait) => Event::Observe,
         };
@@ -163,6 +168,7 @@ pub(super) async fn replicate(config: ReplicatorConfig) {
             Event::Ended(ended) => work.on_ended(ended),
             Event::Changed(change) => work.on_change(change, &mut changes),
             Event::Observe => work.observe(),
+            Event::Urgent => work.schedule.claims_possible(work.clock.now()),
         }
     }
     work.stop().await;
@@ -186,6 +192,7 @@ impl Replication {
             unable: UnableNodes::default(),
             repeats: Repeats::default(),
             nodes: BTreeSet::new(),
+            resumed: BTreeSet::new(),
             running: BTreeMap::new(),
             tasks: JoinSet::new(),
             query: None,
@@ -237,6 +244,11 @@ impl Replication {
         for node in nodes.difference(&self.nodes) {
             self.unable.returned(node);
             self.schedule.node_returned(now, &node.virtual_storage);
+        }
+        // A copy may succeed now, or be all that a write quorum lacks. At the start nothing has changed.
+        for node in nodes.symmetric_difference(&self.nodes).filter(|_| !self.nodes.is_empty()) {
+            self.resumed.insert(node.virtual_storage.clone());
+            self.schedule.claims_possible(now);
         }
         self.nodes = nodes;
         self.cancel_transfers(now);
@@ -298,7 +310,8 @@ impl Replication {
         let nodes: BTreeSet<NodeId> = self.nodes.iter().filter(can_copy).cloned().collect();
         let running = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
         // Data needs a source and a target.
-        let free = if nodes.len() < 2 { 0 } else { self.config.options.transfers.saturating_sub(running) };
+        let transfers = self.config.options.transfers;
+        let free = if nodes.len() < 2 { 0 } else { transfers.saturating_mul(2).saturating_sub(running) };
         let (failovers, recorder) = (&self.failovers, self.recorder.clone());
         let query = match self.schedule.next(now, free, |of: &VirtualStorage| failovers.pause(of)) {
             Next::At(due) => return due.min(observe),
@@ -306,9 +319,10 @@ impl Replication {
                 let configured = self.config.nodes.names().remove(&scan.virtual_storage).unwrap_or_default();
                 Query::scan(now, recorder, scan, configured)
             }
-            Next::Claim(limit) => {
-                let per_node = self.config.options.per_node;
-                Query::claim(now, recorder, ReplicationClaim { voter, nodes, limit, per_node, lease: LEASE })
+            Next::Claim(free) => {
+                let (limit, per_node) = (transfers.saturating_sub(running), self.config.options.per_node);
+                let claim = ReplicationClaim { voter, nodes, limit, per_node, lease: LEASE };
+                Query::claim(now, recorder, claim, free.saturating_sub(limit), std::mem::take(&mut self.resumed))
             }
             Next::Count => Query::count(now, recorder),
         };
@@ -357,18 +371,18 @@ impl Replication {
     }
 
     /// Starts the transfer of a replica that was claimed by a query sent at this time.
-    fn start(&mut self, sent: Timestamp, voter: Voter, replica: ClaimedReplication) {
+    fn start(&mut self, sent: Timestamp, voter: Voter, (replica, is_urgent): (ClaimedReplication, bool)) {
         let (claim, replica, recorder) = (replica.id, Arc::new(replica), self.recorder.clone());
         let key = (replica.repository, replica.target.clone());
         let wait = self.repeats.wait(self.clock.now(), &key);
-        if wait > SHORT_PAUSE {
+        if wait > SHORT_PAUSE && !is_urgent {
             self.tasks.spawn(recorder.postpone(voter, replica, wait));
             return;
         }
         let (cancel, cancelled) = oneshot::channel();
         let transfer = self.config.transfers.start(&replica);
-        let last =
-            self.repeats.may_hold_writes(&key).then(|| LastRound::new(&recorder, Arc::clone(&self.config.transfers)));
+        let may_hold = self.repeats.may_hold_writes(&key, self.config.options.write_hold);
+        let last = may_hold.then(|| LastRound::new(&recorder, Arc::clone(&self.config.transfers)));
         let random = self.random();
         let work = recorder.run(voter.clone(), Arc::clone(&replica), transfer, last, cancelled, random);
         let task = self.tasks.spawn(work).id();

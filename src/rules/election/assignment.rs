@@ -108,6 +108,16 @@ pub fn hosts(configured: &BTreeSet<Storage>, assigned: &BTreeSet<Storage>) -> BT
     if known.is_empty() { configured.clone() } else { known }
 }
 
+/// Returns the storages with an outdated replica that `planned` assigns again; none if no replica is left to copy from.
+#[cfg(feature = "runtime")]
+pub(crate) fn returning<'a>(facts: &'a super::ElectionFacts, planned: &BTreeSet<Storage>) -> Vec<&'a Storage> {
+    let (current, outdated): (Vec<_>, Vec<_>) =
+        facts.replicas.iter().filter(|one| !one.marked).partition(|one| Some(one.generation) >= facts.generation);
+    let is_new = |storage: &&Storage| planned.contains(*storage) && !facts.assignments.contains(storage);
+    let can_return = !current.is_empty() && !facts.assignments.is_empty();
+    outdated.into_iter().map(|one| &one.storage).filter(is_new).filter(|_| can_return).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

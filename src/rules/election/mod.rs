@@ -11,6 +11,7 @@
 #[doc(hidden)]
 pub mod assignment;
 mod facts;
+mod failing;
 mod local;
 #[doc(hidden)]
 pub mod penalty;
@@ -23,12 +24,14 @@ pub use facts::{
     ElectionFacts, Fence, PLANNED, Primary, Reason, Refusal, ReplicaFacts, StorageAttributes, SwitchoverRefusal,
     Target, WaitReason,
 };
+pub use failing::{FailedWrites, WriteFailure};
 pub use penalty::{Penalties, Penalty};
 pub use shard::Shard;
 pub use virtual_storage::{Lags, RecordedShard, ShardFacts};
 #[doc(hidden)]
 pub use {
     facts::NoCandidate,
+    failing::{LeftPrimary, successor_of_failing},
     local::choose_local,
     virtual_storage::{ShardDecision, ShardElection, decide_shard, follow, shard_refusals},
 };

@@ -30,7 +30,8 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicationOptions {
-    /// Maximum number of transfers that this supervisor runs at the same time, 1 to 1,000. Default: 8.
+    /// Maximum number of transfers that this supervisor runs at the same time, 1 to 1,000. Those for which writes wait may exceed
+    /// this limit and the next by as much again. Default: 8.
     pub transfers: u32,
     /// Maximum number of transfers to one node, and from one node, in the whole cluster, 1 to 1,000. Lower it if
     /// transfers slow down the nodes' other work. A primary sends more if transfers use `Replication::active_primary`. Default: 4.
@@ -45,6 +46,9 @@ pub struct ReplicationOptions {
     /// Interval between scans of all repositories, at least 1 s. They find what the change feed did not report. Each
     /// interval varies by a tenth, so that supervisors do not scan at the same time. Default: 1 h.
     pub full_scan: Duration,
+    /// How long writes to a busy repository are held back at most, so that its last copy can end; up to 10 min. Clients wait meanwhile.
+    /// Zero: never. Default: 2 s.
+    pub write_hold: Duration,
 }
 
 impl Default for ReplicationOptions {
@@ -56,10 +60,12 @@ impl Default for ReplicationOptions {
             first_pause: Duration::from_secs(5),
             longest_pause: Duration::from_secs(600),
             full_scan: Duration::from_secs(3_600),
+            write_hold: WRITES_HELD,
         }
     }
 }
 
+const WRITE_HOLD_MAX: Duration = Duration::from_secs(600);
 /// Range of both limits.
 const TRANSFERS: std::ops::RangeInclusive<u32> = 1..=1_000;
 
@@ -84,6 +90,10 @@ impl ReplicationOptions {
             if value < least {
                 problems.push((field, format!("{value:?} is not allowed: it must be at least {least:?}")));
             }
+        }
+        if self.write_hold > WRITE_HOLD_MAX {
+            let what = format!("{:?} is not allowed: it must be at most {WRITE_HOLD_MAX:?}", self.write_hold);
+            problems.push(("write_hold", what));
         }
         problems
     }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// Number of rounds before writes are held back.
 const ROUNDS: u32 = 2;
-/// How long writes are held back at most.
+/// How long writes are held back at most, by default.
 pub const WRITES_HELD: Duration = Duration::from_secs(2);
 
 /// The recent copies of one supervisor.
@@ -49,11 +49,12 @@ impl<K: Ord> Repeats<K> {
         self.0.get(replica).map_or(Duration::ZERO, |repeat| repeat.until.since(now))
     }
 
-    /// Whether writes may be held back after the next copy of this replica, to copy the rest: it was outdated again after
-    /// several copies, and the last one was so short that another one can end in time.
+    /// Whether writes may be held back for `limit` after the next copy of this replica, to copy the rest: it was outdated again after
+    /// several copies, and another one may end in time. Without writes it can be three times as quick, since nodes repeat a copy whose
+    /// source has changed.
     #[must_use]
-    pub fn may_hold_writes(&self, replica: &K) -> bool {
-        self.0.get(replica).is_some_and(|repeat| repeat.copies >= ROUNDS && repeat.took < WRITES_HELD)
+    pub fn may_hold_writes(&self, replica: &K, limit: Duration) -> bool {
+        self.0.get(replica).is_some_and(|repeat| repeat.copies >= ROUNDS && repeat.took < limit.saturating_mul(3))
     }
 }
 
@@ -64,13 +65,13 @@ mod tests {
     #[test]
     fn writes_are_held_back_after_some_short_copies() {
         let (mut repeats, now) = (Repeats::default(), Timestamp::default());
-        let (short, long) = (Duration::from_millis(100), WRITES_HELD);
+        let (short, long) = (Duration::from_millis(100), WRITES_HELD.saturating_mul(3));
         repeats.copied(now, 1, short, long);
-        assert!(!repeats.may_hold_writes(&1), "the next copy may be enough");
+        assert!(!repeats.may_hold_writes(&1, WRITES_HELD), "the next copy may be enough");
         repeats.copied(now, 1, short, long);
-        assert!(repeats.may_hold_writes(&1) && !repeats.may_hold_writes(&2));
+        assert!(repeats.may_hold_writes(&1, WRITES_HELD) && !repeats.may_hold_writes(&2, WRITES_HELD));
         repeats.copied(now, 1, long, long);
-        assert!(!repeats.may_hold_writes(&1), "writes would wait in vain");
+        assert!(!repeats.may_hold_writes(&1, WRITES_HELD), "writes would wait in vain");
     }
 
     #[test]

@@ -3,14 +3,14 @@
 use super::{MemoryStore, state::State};
 use crate::rules::{
     election::assignment::hosts,
-    ids::{NodeId, RepositoryId, Storage, Voter},
+    ids::{NodeId, RepositoryId, Storage, VirtualStorage, Voter},
     time::{FUTURE_TOLERANCE, micros},
 };
 use crate::store::{
     Answer, Change, ChangeKind, ClaimedReplication, Outcome, ReplicationClaim, ReplicationId, ReplicationResult,
-    ReplicationScan, ReplicationStore, ReplicationsFound, Scope, StoreOp,
+    ReplicationScan, ReplicationStore, ReplicationsFound, Scope, StoreOp, UnfinishedCopy,
     commit_rules::Precondition,
-    replication::{CLAIMS_MAX, Capacity},
+    replication::{Capacity, RESUMED_MAX, URGENT, claim_without_reserve},
 };
 use std::{
     cmp::Reverse,
@@ -24,8 +24,12 @@ use std::{
 pub(super) struct Queued {
     pub(super) repository: RepositoryId,
     target: NodeId,
-    /// Number of replicas from which data can be copied.
-    copies: usize,
+    /// Number of replicas from which data can be copied, or [`URGENT`].
+    copies: u32,
+    /// Transfers that have ended, when the first began, and the last error.
+    tries: u32,
+    first_try: Option<i64>,
+    error: Option<String>,
     /// Attempts since the last success, with the current one.
     attempts: u32,
     /// The supervisor that works on it, and the sending node.
@@ -71,7 +75,62 @@ impl ReplicationStore for MemoryStore {
     }
 
     fn replications_claim<'a>(&'a self, claim: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>> {
-        self.call(StoreOp::ReplicationsClaim, move |state| state.replications_claim(claim))
+        claim_without_reserve(self, claim)
+    }
+
+    fn replications_claim_with_reserve<'a>(
+        &'a self,
+        claim: &'a ReplicationClaim,
+        reserve: u32,
+    ) -> Answer<'a, Vec<(ClaimedReplication, bool)>> {
+        self.call(StoreOp::ReplicationsClaim, move |state| state.replications_claim(claim, reserve))
+    }
+
+    fn replications_prioritize<'a>(
+        &'a self,
+        repository: RepositoryId,
+        targets: &'a BTreeSet<Storage>,
+    ) -> Answer<'a, bool> {
+        self.call(StoreOp::ReplicationsFind, move |state| {
+            let mut has_changed = false;
+            for queued in state.replications.values_mut() {
+                if queued.repository == repository && targets.contains(&queued.target.storage) && queued.claim.is_none()
+                {
+                    has_changed |= queued.copies != URGENT || queued.until.is_some();
+                    (queued.copies, queued.until) = (URGENT, None);
+                }
+            }
+            has_changed
+        })
+    }
+
+    fn replications_resume<'a>(&'a self, virtual_storage: &'a VirtualStorage) -> Answer<'a, ()> {
+        self.call(StoreOp::ReplicationsFind, move |state| {
+            let here = state.replications.values_mut().filter(|one| one.target.virtual_storage == *virtual_storage);
+            let mut paused: Vec<_> = here.filter(|one| one.claim.is_none() && one.until.is_some()).collect();
+            paused.sort_by_key(|queued| queued.copies);
+            paused.into_iter().zip(0..RESUMED_MAX).for_each(|(queued, _)| queued.release());
+        })
+    }
+
+    fn replications_unfinished(&self, limit: u32) -> Answer<'_, Vec<UnfinishedCopy>> {
+        self.call(StoreOp::ReplicationsCount, move |state| {
+            let copy = |queued: &Queued| {
+                let age = state.now.saturating_sub(queued.first_try?);
+                Some(UnfinishedCopy {
+                    repository: queued.repository,
+                    relative_path: state.repositories.get(&queued.repository)?.relative_path.clone(),
+                    target: queued.target.clone(),
+                    attempts: queued.tries,
+                    age: Duration::from_micros(u64::try_from(age).unwrap_or(0)),
+                    error: queued.error.clone(),
+                })
+            };
+            let mut all: Vec<_> = state.replications.values().filter(|one| one.tries > 0).filter_map(copy).collect();
+            all.sort_by_key(|copy| Reverse(copy.age));
+            all.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+            all
+        })
     }
 
     fn replications_renew<'a>(
@@ -131,7 +190,7 @@ impl State {
             for storage in hosts(&scan.configured, &row.assignments) {
                 if row.needs_data(&storage) {
                     let target = NodeId::new(scan.virtual_storage.clone(), storage);
-                    needed.insert((**id, target), row.sources().len());
+                    needed.insert((**id, target), u32::try_from(row.sources().len()).unwrap_or(u32::MAX));
                 }
             }
         }
@@ -140,7 +199,7 @@ impl State {
         let before = self.replications.len();
         self.replications.retain(|_, queued| {
             let copies = needed.remove(&(queued.repository, queued.target.clone()));
-            queued.copies = copies.unwrap_or(queued.copies);
+            queued.copies = copies.filter(|_| queued.copies != URGENT).unwrap_or(queued.copies);
             let is_worked_on = queued.claim.is_some() && queued.until.is_some_and(|until| until > now);
             copies.is_some() || is_worked_on || !scanned.contains(&queued.repository)
         });
@@ -148,13 +207,24 @@ impl State {
         self.count_rows(before.saturating_sub(self.replications.len()).saturating_add(queued));
         for ((repository, target), copies) in needed {
             self.replication_ids = self.replication_ids.saturating_add(1);
-            let queued = Queued { repository, target, copies, attempts: 0, claim: None, until: None, set_at: now };
+            let queued = Queued {
+                repository,
+                target,
+                copies,
+                tries: 0,
+                first_try: None,
+                error: None,
+                attempts: 0,
+                claim: None,
+                until: None,
+                set_at: now,
+            };
             self.replications.insert(ReplicationId(self.replication_ids), queued);
         }
         ReplicationsFound { queued: u64::try_from(queued).unwrap_or(u64::MAX), next }
     }
 
-    fn replications_claim(&mut self, claim: &ReplicationClaim) -> Vec<ClaimedReplication> {
+    fn replications_claim(&mut self, claim: &ReplicationClaim, reserve: u32) -> Vec<(ClaimedReplication, bool)> {
         let current = self.supervisors.get(&claim.voter.name).map(|row| row.incarnation);
         if current != Some(claim.voter.incarnation) {
             return Vec::new();
@@ -167,23 +237,24 @@ impl State {
             queued.claim.is_some() || row.is_some_and(|row| row.needs_data(&queued.target.storage))
         });
         let nodes = |queued: &Queued| Some((queued.target.clone(), queued.claim.as_ref()?.1.clone()));
-        let mut capacity = Capacity::new(claim, self.replications.values().filter_map(nodes));
+        let mut capacity = Capacity::new(claim, reserve, self.replications.values().filter_map(nodes));
         let mut free: Vec<_> = self.replications.iter_mut().filter(|(_, queued)| queued.until.is_none()).collect();
         free.sort_by_key(|(id, queued)| (queued.copies, Reverse(**id)));
         let mut claimed = Vec::new();
-        let limit = usize::try_from(claim.limit.min(CLAIMS_MAX)).unwrap_or(0);
         for (id, queued) in free {
-            if claimed.len() == limit {
+            let is_urgent = queued.copies == URGENT;
+            if capacity.is_exhausted(is_urgent) {
                 break;
             }
             let Some(row) = repositories.get(&queued.repository) else { continue };
             let Some(generation) = row.generation else { continue };
-            let Some(source) = capacity.take(&queued.target, row.sources()) else { continue };
+            let Some(source) = capacity.take(&queued.target, row.sources(), is_urgent) else { continue };
             let sender = NodeId::new(row.virtual_storage.clone(), source.clone());
             queued.claim = Some((claim.voter.clone(), sender));
             queued.last(now, claim.lease);
             queued.attempts = queued.attempts.saturating_add(1);
-            claimed.push(ClaimedReplication {
+            queued.first_try.get_or_insert(now);
+            let replica = ClaimedReplication {
                 id: *id,
                 repository: queued.repository,
                 virtual_storage: row.virtual_storage.clone(),
@@ -194,7 +265,8 @@ impl State {
                 generation,
                 fence: row.fence(),
                 attempt: queued.attempts,
-            });
+            };
+            claimed.push((replica, is_urgent));
         }
         self.count_rows(claimed.len());
         claimed
@@ -214,6 +286,12 @@ impl State {
         let done = self.repositories.get(&repository).is_none_or(|row| !row.needs_data(&target));
         let Some(queued) = self.replications.get_mut(&claimed.id) else { return false };
         queued.release();
+        queued.tries = queued.tries.saturating_add(result.is_attempt().into());
+        if let ReplicationResult::Failed { why, .. } = result
+            && result.is_attempt()
+        {
+            queued.error = Some(why.clone());
+        }
         match result {
             ReplicationResult::Copied if counts && done => drop(self.replications.remove(&claimed.id)),
             ReplicationResult::Copied if counts => queued.attempts = 0,
@@ -232,7 +310,7 @@ impl State {
         };
         let outcome = self.edit(claimed.repository, &precondition, |row| {
             row.record_copy(target, claimed.generation);
-            Ok(row.sources().len())
+            Ok(u32::try_from(row.sources().len()).unwrap_or(u32::MAX))
         });
         let Outcome::Done(copies) = outcome else { return false };
         let others = self.replications.values_mut().filter(|queued| queued.repository == claimed.repository);

@@ -51,7 +51,13 @@ impl RepositoryStore for MemoryStore {
         repository: RepositoryId,
         fence: Option<&'a Fence>,
     ) -> Answer<'a, Outcome<Deleted>> {
-        self.call(StoreOp::RepositoryDelete, move |state| state.delete(repository, fence))
+        self.call(StoreOp::RepositoryDelete, move |state| {
+            state.delete(repository, &Precondition::Fence(fence.cloned()))
+        })
+    }
+
+    fn repository_discard(&self, repository: RepositoryId) -> Answer<'_, Outcome<Deleted>> {
+        self.call(StoreOp::RepositoryDelete, move |state| state.delete(repository, &Precondition::Unwritten))
     }
 
     fn repository_rename<'a>(
@@ -172,8 +178,8 @@ impl State {
         Outcome::Done(Created { repository: id, epoch })
     }
 
-    fn delete(&mut self, id: RepositoryId, fence: Option<&Fence>) -> Outcome<Deleted> {
-        if let Some(rejection) = self.rejection(id, &Precondition::Fence(fence.cloned())) {
+    fn delete(&mut self, id: RepositoryId, precondition: &Precondition) -> Outcome<Deleted> {
+        if let Some(rejection) = self.rejection(id, precondition) {
             return rejection;
         }
         self.primary_set(id, None, None);

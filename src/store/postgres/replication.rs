@@ -8,9 +8,11 @@ use crate::rules::{
 };
 use crate::store::{
     Answer, ClaimedReplication, ReplicationClaim, ReplicationId, ReplicationResult, ReplicationScan, ReplicationStore,
-    ReplicationsFound, StoreOp,
+    ReplicationsFound, StoreOp, UnfinishedCopy,
     election::raw_epoch,
-    replication::{CLAIMS_MAX, decode_counts, millis, shortened},
+    replication::{
+        CLAIMS_MAX, RESUMED_MAX, claim_without_reserve, decode_counts, decode_unfinished, millis, shortened,
+    },
     statement::Statement,
 };
 use serde::Deserialize;
@@ -21,6 +23,12 @@ use std::{
 
 const COUNT: &str = "SELECT coalesce(json_agg(json_build_array(virtual_storage, target, queued)), '[]')::text AS document \
                      FROM (SELECT virtual_storage, target, count(*) AS queued FROM replications GROUP BY 1, 2) AS counted";
+
+const UNFINISHED: &str = "\
+SELECT coalesce(json_agg(json_build_array(repository_id, relative_path, virtual_storage, target, tries,
+    (extract(epoch FROM clock_timestamp() - first_try) * 1000)::bigint, error) ORDER BY first_try), '[]')::text AS document
+FROM (SELECT q.*, r.relative_path FROM replications q JOIN repositories r USING (repository_id)
+      WHERE tries > 0 AND first_try IS NOT NULL ORDER BY first_try LIMIT $1) AS oldest";
 
 /// A claimed replica.
 #[derive(Deserialize)]
@@ -37,6 +45,7 @@ struct ClaimedDoc {
     epoch: Option<Epoch>,
     primary: Option<Storage>,
     attempt: u32,
+    urgent: bool,
 }
 
 impl From<ClaimedDoc> for ClaimedReplication {
@@ -92,20 +101,52 @@ impl ReplicationStore for PostgresStore {
     }
 
     fn replications_claim<'a>(&'a self, claim: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>> {
+        claim_without_reserve(self, claim)
+    }
+
+    fn replications_claim_with_reserve<'a>(
+        &'a self,
+        claim: &'a ReplicationClaim,
+        reserve: u32,
+    ) -> Answer<'a, Vec<(ClaimedReplication, bool)>> {
         Box::pin(async move {
             let op = StoreOp::ReplicationsClaim;
-            let call = "SELECT quorate_replications_claim($1, $2, $3::json, $4, $5, $6)::text AS document";
+            let call = "SELECT quorate_replications_take($1, $2, $3::json, $4, $5, $6, $7)::text AS document";
             let call = Statement::new(call)
                 .voter(&claim.voter)
                 .text(json(op, &claim.nodes)?)
                 .bigint(i64::from(claim.limit.min(CLAIMS_MAX)))
                 .bigint(i64::from(claim.per_node))
-                .bigint(millis(claim.lease));
+                .bigint(millis(claim.lease))
+                .bigint(i64::from(reserve));
             let claimed: Vec<serde_json::Value> = self.document(op, call).await?;
             // A foreign writer's invalid path must not keep the others from being repaired. Its claim ends by itself.
             let readable = claimed.into_iter().filter_map(|one| serde_json::from_value::<ClaimedDoc>(one).ok());
-            Ok(readable.map(Into::into).collect())
+            Ok(readable.map(|one| (one.urgent, one)).map(|(is_urgent, one)| (one.into(), is_urgent)).collect())
         })
+    }
+
+    fn replications_prioritize<'a>(
+        &'a self,
+        repository: RepositoryId,
+        targets: &'a BTreeSet<Storage>,
+    ) -> Answer<'a, bool> {
+        Box::pin(async move {
+            let op = StoreOp::ReplicationsFind;
+            let call = Statement::new("SELECT quorate_replications_prioritize($1, $2::json)::text AS document");
+            self.document(op, call.bigint(repository.0).text(json(op, targets)?)).await
+        })
+    }
+
+    fn replications_resume<'a>(&'a self, virtual_storage: &'a VirtualStorage) -> Answer<'a, ()> {
+        let call = Statement::new("SELECT quorate_replications_resume($1, $2)::text AS document");
+        let call = call.text(virtual_storage.as_str()).bigint(RESUMED_MAX.into());
+        Box::pin(async move { self.ask(StoreOp::ReplicationsFind, call).await.map(drop) })
+    }
+
+    fn replications_unfinished(&self, limit: u32) -> Answer<'_, Vec<UnfinishedCopy>> {
+        let (op, list) = (StoreOp::ReplicationsCount, Statement::new(UNFINISHED).bigint(limit.into()));
+        Box::pin(async move { decode_unfinished(op, &self.answer(op, list).await?) })
     }
 
     fn replications_renew<'a>(

@@ -99,6 +99,11 @@ impl RepositoryStore for PostgresStore {
         Box::pin(self.outcome(StoreOp::RepositoryDelete, call.fenced(repository, fence), Done::deleted))
     }
 
+    fn repository_discard(&self, repository: RepositoryId) -> Answer<'_, Outcome<Deleted>> {
+        let call = Statement::new(write_call!("quorate_repository_discard($1)")).bigint(repository.0);
+        Box::pin(self.outcome(StoreOp::RepositoryDelete, call, Done::deleted))
+    }
+
     fn repository_rename<'a>(
         &'a self,
         repository: RepositoryId,
@@ -140,12 +145,13 @@ impl RepositoryStore for PostgresStore {
         Box::pin(async move {
             let op = StoreOp::WritesAcknowledge;
             let document = |write: &AppliedWrite| {
-                let (copies, configured) = match write.copies {
-                    Copies::AtLeast(copies) => (Some(copies), None),
-                    Copies::MajorityOf(configured) => (None, Some(configured)),
+                let (copies, configured, nodes) = match write.copies {
+                    Copies::AtLeast(copies) => (Some(copies), None, None),
+                    Copies::MajorityOf(configured) if write.configured.is_empty() => (None, Some(configured), None),
+                    Copies::MajorityOf(_) => (None, None, Some(&write.configured)),
                 };
-                let Fence { epoch, primary } = &write.fence;
-                serde_json::json!([write.repository, epoch.to_i64(), primary, write.applied, copies, configured])
+                let AppliedWrite { repository, fence: Fence { epoch, primary }, applied, learners, .. } = write;
+                serde_json::json!([repository, epoch.to_i64(), primary, applied, copies, configured, nodes, learners])
             };
             let documents: Vec<_> = writes.iter().map(document).collect();
             let call = Statement::new(write_call!("quorate_writes_acknowledge($1::json)")).text(json(op, &documents)?);

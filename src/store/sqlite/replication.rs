@@ -13,9 +13,11 @@ use crate::{
     rules::ids::{NodeId, RepositoryId, Storage, VirtualStorage, Voter},
     store::{
         Answer, ClaimedReplication, Outcome, ReplicationClaim, ReplicationId, ReplicationResult, ReplicationScan,
-        ReplicationStore, ReplicationsFound, StoreErrorKind, StoreOp,
+        ReplicationStore, ReplicationsFound, StoreErrorKind, StoreOp, UnfinishedCopy,
         commit_rules::{Precondition, Repository},
-        replication::{CLAIMS_MAX, Capacity, decode_counts, millis, shortened},
+        replication::{
+            Capacity, RESUMED_MAX, URGENT, claim_without_reserve, decode_counts, decode_unfinished, millis, shortened,
+        },
     },
 };
 use diesel::SqliteConnection;
@@ -96,7 +98,7 @@ impl Page {
         for (id, repository, target, copies) in &self.queued {
             match new.remove(&(*repository, target)) {
                 None => unneeded.push(*id),
-                Some(current) if current != *copies => changed.push((*id, current)),
+                Some(current) if current != *copies && *copies != i64::from(URGENT) => changed.push((*id, current)),
                 Some(_) => {}
             }
         }
@@ -136,6 +138,12 @@ struct Free {
     attempts: u32,
 }
 
+impl Free {
+    fn is_urgent(&self) -> bool {
+        self.copies == i64::from(URGENT)
+    }
+}
+
 /// Whether the claim or pause of a row is over, or was set before the clock was set back.
 macro_rules! over {
     () => {
@@ -172,7 +180,11 @@ const FREE: &str = "SELECT json_group_array(json_object('id', id, 'repository', 
                     'attempts', attempts)) AS document FROM (SELECT * FROM replications WHERE free_at IS NULL \
                     AND virtual_storage = ?1 AND target = ?2 ORDER BY copies, id DESC LIMIT ?3)";
 
-fn claim(connection: &mut SqliteConnection, claim: &ReplicationClaim) -> Result<Vec<ClaimedReplication>, Failure> {
+fn claim(
+    connection: &mut SqliteConnection,
+    claim: &ReplicationClaim,
+    reserve: u32,
+) -> Result<Vec<(ClaimedReplication, bool)>, Failure> {
     let op = StoreOp::ReplicationsClaim;
     let current = "SELECT 'x' AS document FROM supervisors WHERE name = ?1 AND incarnation = ?2";
     if text(connection, Statement::new(current).voter(&claim.voter))?.is_none() {
@@ -182,18 +194,18 @@ fn claim(connection: &mut SqliteConnection, claim: &ReplicationClaim) -> Result<
     let claimed: Vec<(VirtualStorage, Storage, Storage)> = document(connection, op, Statement::new(CLAIMED))?;
     let nodes =
         |(vs, target, source): (VirtualStorage, _, _)| (NodeId::new(vs.clone(), target), NodeId::new(vs, source));
-    let mut capacity = Capacity::new(claim, claimed.into_iter().map(nodes));
+    let mut capacity = Capacity::new(claim, reserve, claimed.into_iter().map(nodes));
     let mut free: Vec<(&NodeId, Free)> = Vec::new();
-    for node in claim.nodes.iter().filter(|node| capacity.can_receive(node)) {
+    for node in claim.nodes.iter().filter(|node| capacity.can_receive(node, true)) {
         let queued = Statement::new(FREE).node(node).bigint(i64::try_from(DEPTH).unwrap_or(i64::MAX));
         let queued: Vec<Free> = document(connection, op, queued)?;
-        free.extend(queued.into_iter().map(|queued| (node, queued)));
+        let fitting = queued.into_iter().filter(|queued| capacity.can_receive(node, queued.is_urgent()));
+        free.extend(fitting.map(|queued| (node, queued)));
     }
     free.sort_by_key(|(_, queued)| (queued.copies, Reverse(queued.id)));
     let (mut claimed, mut stuck) = (Vec::new(), Vec::new());
-    let limit = usize::try_from(claim.limit.min(CLAIMS_MAX)).unwrap_or(0);
     for (target, queued) in free {
-        if claimed.len() == limit {
+        if capacity.is_exhausted(queued.is_urgent()) {
             break;
         }
         let row = match admitted::<()>(connection, op, queued.repository, &Precondition::Nothing) {
@@ -209,18 +221,21 @@ fn claim(connection: &mut SqliteConnection, claim: &ReplicationClaim) -> Result<
             execute(connection, Statement::new("DELETE FROM replications WHERE id = ?1").bigint(queued.id))?;
             continue;
         };
-        let Some(source) = capacity.take(target, row.sources()) else {
+        let Some(source) = capacity.take(target, row.sources(), queued.is_urgent()) else {
             stuck.push(queued.id);
             continue;
         };
         let take = concat!(
             "UPDATE replications SET attempts = attempts + 1, supervisor = ?2, incarnation = ?3, source = ?4, ",
+            "first_try = COALESCE(first_try, ",
+            now!(),
+            "), ",
             lasting!("?5"),
             " WHERE id = ?1"
         );
         let take = Statement::new(take).bigint(queued.id).voter(&claim.voter).text(source.as_str());
         execute(connection, take.bigint(millis(claim.lease)))?;
-        claimed.push(ClaimedReplication {
+        let replica = ClaimedReplication {
             id: ReplicationId(queued.id),
             repository: queued.repository,
             fence: row.fence(),
@@ -231,7 +246,8 @@ fn claim(connection: &mut SqliteConnection, claim: &ReplicationClaim) -> Result<
             source,
             generation,
             attempt: queued.attempts.saturating_add(1),
-        });
+        };
+        claimed.push((replica, queued.is_urgent()));
     }
     if claimed.is_empty() && stuck.len() >= DEPTH {
         // So many that nothing can be done about now would hide the others.
@@ -280,7 +296,7 @@ fn end(
         ReplicationResult::Copied if counts => (None, None, "0"),
         ReplicationResult::Copied => (None, None, "attempts"),
         ReplicationResult::Failed { why, pause } => {
-            (Some(millis(*pause)).filter(|_| counts), Some(shortened(why)), "attempts")
+            (Some(millis(*pause)).filter(|_| counts), Some(shortened(why)).filter(|why| !why.is_empty()), "attempts")
         }
         ReplicationResult::Released => (None, None, "attempts - 1"),
     };
@@ -288,10 +304,10 @@ fn end(
         "UPDATE replications SET supervisor = NULL, incarnation = NULL, source = NULL, ",
         lasting!("?2"),
         ", error = COALESCE(?3, error), attempts = CASE ?4 WHEN '0' THEN 0 WHEN 'attempts' THEN attempts ",
-        "ELSE attempts - 1 END WHERE id = ?1"
+        "ELSE attempts - 1 END, tries = tries + ?5 WHERE id = ?1"
     );
     let release = Statement::new(release).bigint(claimed.id.0).optional_bigint(pause).optional_text(why).text(attempts);
-    execute(connection, release)?;
+    execute(connection, release.bigint(result.is_attempt().into()))?;
     Ok(counts)
 }
 
@@ -336,7 +352,15 @@ impl ReplicationStore for SqliteStore {
         })
     }
 
-    fn replications_claim<'a>(&'a self, wanted: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>> {
+    fn replications_claim<'a>(&'a self, claim: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>> {
+        claim_without_reserve(self, claim)
+    }
+
+    fn replications_claim_with_reserve<'a>(
+        &'a self,
+        wanted: &'a ReplicationClaim,
+        reserve: u32,
+    ) -> Answer<'a, Vec<(ClaimedReplication, bool)>> {
         Box::pin(async move {
             let op = StoreOp::ReplicationsClaim;
             let nodes = wanted.nodes.clone();
@@ -345,7 +369,43 @@ impl ReplicationStore for SqliteStore {
                 return Ok(Vec::new());
             }
             let wanted = wanted.clone();
-            self.write(op, move |connection| claim(connection, &wanted)).await
+            self.write(op, move |connection| claim(connection, &wanted, reserve)).await
+        })
+    }
+
+    fn replications_prioritize<'a>(
+        &'a self,
+        repository: RepositoryId,
+        targets: &'a BTreeSet<Storage>,
+    ) -> Answer<'a, bool> {
+        let (op, targets) = (StoreOp::ReplicationsFind, targets.clone());
+        self.write(op, move |connection| {
+            let first = "UPDATE replications SET copies = ?3, free_at = NULL WHERE repository_id = ?1 AND supervisor IS NULL \
+                         AND target IN (SELECT value FROM json_each(?2)) AND (copies <> ?3 OR free_at IS NOT NULL)";
+            let first = Statement::new(first).bigint(repository.0).text(encode(op, &targets)?).bigint(URGENT.into());
+            Ok(execute(connection, first)? > 0)
+        })
+    }
+
+    fn replications_resume<'a>(&'a self, virtual_storage: &'a VirtualStorage) -> Answer<'a, ()> {
+        let resume = "UPDATE replications SET free_at = NULL WHERE id IN (SELECT id FROM replications WHERE free_at IS NOT NULL \
+                      AND supervisor IS NULL AND virtual_storage = ?1 ORDER BY copies LIMIT ?2)";
+        let resume = Statement::new(resume).text(virtual_storage.as_str()).bigint(RESUMED_MAX.into());
+        self.write(StoreOp::ReplicationsFind, move |connection| execute(connection, resume).map(drop))
+    }
+
+    fn replications_unfinished(&self, limit: u32) -> Answer<'_, Vec<UnfinishedCopy>> {
+        let list = concat!(
+            "SELECT json_group_array(json_array(repository_id, relative_path, virtual_storage, target, tries, ",
+            now!(),
+            " - first_try, error)) AS document FROM (SELECT q.*, r.relative_path FROM replications AS q ",
+            "CROSS JOIN repositories AS r USING (repository_id) WHERE tries > 0 AND first_try IS NOT NULL ",
+            "ORDER BY first_try LIMIT ?1)"
+        );
+        Box::pin(async move {
+            let (op, list) = (StoreOp::ReplicationsCount, Statement::new(list).bigint(limit.into()));
+            let listed = self.read(op, move |connection| text(connection, list)).await?;
+            decode_unfinished(op, listed.as_deref().unwrap_or("[]"))
         })
     }
 

@@ -200,6 +200,12 @@ impl RepositoryStore for SqliteStore {
         self.write(StoreOp::RepositoryDelete, move |connection| delete(connection, repository, &precondition))
     }
 
+    fn repository_discard(&self, repository: RepositoryId) -> Answer<'_, Outcome<Deleted>> {
+        self.write(StoreOp::RepositoryDelete, move |connection| {
+            delete(connection, repository, &Precondition::Unwritten)
+        })
+    }
+
     fn repository_rename<'a>(
         &'a self,
         repository: RepositoryId,

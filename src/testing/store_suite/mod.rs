@@ -56,6 +56,8 @@ pub mod operations;
 #[doc(hidden)]
 pub mod primary_changes;
 #[doc(hidden)]
+pub mod quorum;
+#[doc(hidden)]
 pub mod replicas;
 #[doc(hidden)]
 pub mod replication;
@@ -77,7 +79,10 @@ mod world;
 pub use crate::renamed::store_suite::*;
 pub use foreign::Foreign;
 
-use crate::store::Store;
+use crate::{
+    rules::ids::RepositoryId,
+    store::{Outcome, Store},
+};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::{sync::Arc, time::Duration};
 
@@ -142,6 +147,10 @@ stories! {
         who_is_consistent_shows_in_facts;
     copies: each_write_has_its_result, outdated_replicas_are_no_copies, assigned_storages_determine_the_majority,
         several_writes_of_all_replicas_count_one_after_the_other;
+    quorum: a_write_needs_what_the_rule_says, a_learner_has_no_row_until_a_copy_is_complete,
+        a_write_does_not_need_a_replica_that_was_a_learner_when_it_was_sent,
+        only_a_repository_without_writes_is_discarded, an_urgent_replica_goes_first_and_beyond_the_limits,
+        pauses_can_be_ended, unfinished_copies_are_listed;
     fences: d01_a_stale_write_is_not_acknowledged, stale_fences_change_nothing, the_fence_names_the_primary_too,
         an_unfenced_form_is_refused, praefect_has_the_unfenced_forms, a_demoted_repository_admits_nobody;
     replicas: a_mark_shows_in_facts, the_primary_is_not_marked, one_mark_at_a_time, marking_twice_is_done_once,
@@ -204,7 +213,8 @@ pub async fn run_all(make: &impl Fn() -> BoxFuture<'static, Arc<dyn Store>>) {
 /// [`inspection_store`](crate::store::HealthStore::inspection_store), of `operations` without an
 /// [`operation_store`](crate::store::HealthStore::operation_store), of `catalog` without
 /// [`repositories_changed`](crate::store::InspectionStore::repositories_changed), of `replication` and `replication_claims` without a
-/// [`replication_store`](crate::store::RepositoryStore::replication_store), and those of
+/// [`replication_store`](crate::store::RepositoryStore::replication_store), of `quorum` without
+/// [`repository_discard`](crate::store::RepositoryStore::repository_discard), and those of
 /// [`primary_changes`](crate::store::ElectionStore::primary_changes),
 /// [`repositories_page`](crate::store::RepositoryStore::repositories_page) and
 /// [`writes_acknowledge`](crate::store::RepositoryStore::writes_acknowledge).
@@ -212,6 +222,7 @@ pub async fn run(story: &Story, store: Arc<dyn Store>) {
     let is_missing = match story.name.split("::").next() {
         Some("replication" | "replication_claims") => store.replication_store().is_none(),
         Some("copies") => matches!(store.writes_acknowledge(&[]).await, Ok(None)),
+        Some("quorum") => !matches!(store.repository_discard(RepositoryId(0)).await, Ok(Outcome::NotFound)),
         Some("inspection") => store.inspection_store().is_none(),
         Some("operations") => store.operation_store().is_none(),
         Some("epoch_logs") => store.epoch_log_store().is_none(),

@@ -6,7 +6,7 @@
 //! name, parameters and result.
 
 /// Raised with every change of the text, as a test of this module demands.
-pub(super) const VERSION: i64 = 5;
+pub(super) const VERSION: i64 = 6;
 
 macro_rules! files {
     ($($name:literal),+) => {
@@ -14,12 +14,13 @@ macro_rules! files {
     };
 }
 /// In any order, because the server does not check bodies while they are created.
-const FILES: [(&str, &str); 16] = files![
+const FILES: [(&str, &str); 17] = files![
     "changes",
     "elections",
     "eras",
     "events",
     "facts",
+    "generations",
     "import",
     "lost_data",
     "praefect",

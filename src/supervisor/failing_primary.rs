@@ -1,0 +1,46 @@
+//! Replaces the primary of a repository whose writes fail although its node is healthy.
+
+use super::{Supervisor, repositories::random, switchover::Occasion};
+use crate::{
+    error::Error,
+    rules::election::{FailedWrites, LeftPrimary, Primary, Target, WriteFailure, successor_of_failing},
+    store::PrimaryChange,
+};
+use std::time::Duration;
+
+/// Number of earlier changes that are read.
+const HISTORY: u32 = 100;
+
+impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
+    /// Makes another replica the primary, because writes under this one have failed. Returns the new primary; `None` if nothing was
+    /// changed: the evidence is not [conclusive](FailedWrites::is_conclusive), the epoch is over, failover is paused or disabled, no
+    /// replica can take over, or they have been tried lately. Errors: those of [`Supervisor::switchover`].
+    pub async fn replace_failing_primary(
+        &self,
+        primary: &Primary,
+        failed: FailedWrites,
+    ) -> Result<Option<Primary>, Error> {
+        let id = primary.repository.ok_or(Error::RepositoryNotFound)?;
+        if !failed.is_conclusive() || !self.config().failover.enabled {
+            return Ok(None);
+        }
+        let read = self.repository(&Target::Id(id)).await?;
+        // The store enforces a pause. This only saves the attempts.
+        if read.facts.epoch != primary.epoch || self.maintenance().await.is_ok_and(|now| now.pause.is_some()) {
+            return Ok(None);
+        }
+        let left = |change: PrimaryChange| {
+            let failure = WriteFailure::of(change.why.as_deref()?)?;
+            let age = Duration::from_micros(u64::try_from(change.age.0).unwrap_or(0));
+            Some(LeftPrimary { storage: change.previous?, failure, age })
+        };
+        let earlier: Vec<_> = self.primary_history(id, HISTORY).await?.into_iter().filter_map(left).collect();
+        let proposer = self.voter().ok_or(Error::Stopped)?;
+        let Some(to) = successor_of_failing(&read.facts, &read.settings.settings, &proposer, &earlier, random()) else {
+            return Ok(None);
+        };
+        // Writes that wait for replicas in vain would only delay the change.
+        let occasion = Occasion { why: failed.failure.as_str(), drains: failed.failure != WriteFailure::Replication };
+        self.change_primary(read, &to, primary.epoch, occasion).await.map(Some)
+    }
+}
