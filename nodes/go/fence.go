@@ -118,7 +118,7 @@ func (n *Node) accept(c claim) error {
 	if c.epoch > known.epoch && (known.cluster == c.cluster || known.cluster == "") {
 		stored, err := n.store.accept(c)
 		if err != nil {
-			return n.refuse(held, fmt.Sprintf("%s cannot store the epoch: %v", n.name, err))
+			return n.refuse(diskFailed, fmt.Sprintf("%s cannot store the epoch: %v", n.name, err))
 		}
 		known = n.learn(stored)
 	}

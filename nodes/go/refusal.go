@@ -23,6 +23,7 @@ const (
 	tooFewReplicas  = "TOO_FEW_REPLICAS"
 	notCaughtUp     = "NOT_CAUGHT_UP"
 	held            = "HELD"
+	diskFailed      = "DISK_FAILED"
 )
 
 // refusedBy is the detail with the name of the node that refused a call.
@@ -51,7 +52,7 @@ func (r *refusal) GRPCStatus() *status.Status {
 	switch r.info.Reason {
 	case invalidToken:
 		code = codes.Unauthenticated
-	case dataLost, tooFewReplicas, notCaughtUp, held:
+	case dataLost, tooFewReplicas, notCaughtUp, held, diskFailed:
 		code = codes.Unavailable // The same call can succeed later.
 	}
 	detailed, _ := status.New(code, r.message).WithDetails(r.info) // Fails only for the code OK.

@@ -109,7 +109,7 @@ func (n *Node) change(c *call, version string, apply func() error) error {
 func (n *Node) forgetVersion(r *repository) error {
 	if r.isStored {
 		if err := n.store.setVersion(r.id, ""); err != nil {
-			return n.refuse(held, fmt.Sprintf("the store of %s cannot be written: %v", n.name, err))
+			return n.refuse(diskFailed, fmt.Sprintf("the store of %s cannot be written: %v", n.name, err))
 		}
 	}
 	r.version, r.isStored = "", false

@@ -105,6 +105,8 @@ pub fn change_reason(word: &str) -> String {
         "draining" => "it was drained",
         "not_configured" => "it was no longer configured",
         "virtual_storage" => "the virtual storage's primary changed",
+        "writes_failed" => "its writes failed",
+        "replication_failed" => "its writes reached too few replicas",
         "switchover" => "planned switchover",
         "balance" => "primaries were spread",
         "authoritative" => "data loss was accepted",

@@ -4,6 +4,8 @@
 mod blobs;
 #[path = "router/failover.rs"]
 mod failover;
+#[path = "router/gray.rs"]
+mod gray;
 #[path = "router/guarded.rs"]
 mod guarded;
 #[path = "router/library.rs"]

@@ -181,16 +181,16 @@ class Store:
                 raise unavailable("HELD", "the node is stopping")
             self._statements.put(_Statement(sql, values, then, done), timeout=DISK_WITHIN)
         except queue.Full:
-            raise unavailable("HELD", "the disk of the epoch store does not answer") from None
+            raise unavailable("DISK_FAILED", "the disk of the epoch store does not answer") from None
         return done
 
     def _result(self, done: Future[Rows]) -> Rows:
         try:
             return done.result(DISK_WITHIN)
         except FutureTimeoutError:
-            raise unavailable("HELD", "the disk of the epoch store does not answer") from None
+            raise unavailable("DISK_FAILED", "the disk of the epoch store does not answer") from None
         except sqlite3.Error as error:
-            raise unavailable("HELD", f"the epoch store failed: {error}") from error
+            raise unavailable("DISK_FAILED", f"the epoch store failed: {error}") from error
 
     def _run(self) -> None:
         """Execute statements. All that wait are one transaction, so that they share one fsync."""

@@ -159,6 +159,10 @@ impl Calls {
         node: &NodeHandle<NodeChannel>,
         route: Route<'_>,
     ) -> Result<Response, Failed> {
+        let down = || Status::unavailable(format!("{} is down, or this router does not reach it", node.storage()));
+        if self.nodes.is_down(node.node()) {
+            return Err(Failed::new(Failure::Refused, down()));
+        }
         call.record.sent(node.node());
         if !std::mem::replace(&mut call.retries.has_sent, true) {
             call.retries.first_sent = Some(Instant::now());
@@ -178,9 +182,9 @@ impl Calls {
         let responded = async {
             poll_fn(|cx| connection.poll_ready(cx)).await?;
             let responding = connection.call(http::Request::from_parts(head, body));
-            // The calls of a node that is voted down are ended once, and this one may have begun just after that.
+            // The calls of a node that is down are ended once, and this one may have begun just after that.
             if self.nodes.is_down(node.node()) {
-                return Err(Status::unavailable(format!("{} was voted down", node.storage())));
+                return Err(down());
             }
             Response::begin(responding.await?, slot).await
         };

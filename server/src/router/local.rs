@@ -29,7 +29,7 @@ impl LocalRouter {
     pub fn new(supervisor: Supervisor, options: RouterOptions) -> io::Result<Self> {
         options::supported(&supervisor).map_err(io::Error::other)?;
         let phases = watch::channel(Phase::Runs).1;
-        let calls = Arc::new(Calls::new(Shared::new(supervisor, options, phases, &Background::here())));
+        let calls = Arc::new(Calls::new(Shared::new(supervisor, options, phases, Background::here())));
         tokio::spawn(Reconciler::run(Arc::clone(&calls)));
         Ok(Self { calls })
     }

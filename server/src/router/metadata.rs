@@ -1,13 +1,10 @@
 //! The metadata that the router adds to calls, and that nodes and clients send it.
 
-use super::{
-    refusal::{self, NO_NODE},
-    target::VIRTUAL_STORAGE,
-};
+use super::{refusal, target::VIRTUAL_STORAGE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 use quorate::{
-    Supervisor,
+    Supervisor, WriteTargets,
     actors::NodeHandle,
     fencing::{self, CALL_KEY, PRIMARY_LOG_KEY},
     node::Source,
@@ -51,42 +48,15 @@ pub(super) fn applied(headers: &HeaderMap) -> Option<BTreeSet<Storage>> {
     Some(names.filter_map(name).collect())
 }
 
-/// What the primary has to know for a write.
-pub(super) struct ForWrite {
-    /// The other nodes that should have it, as in `g2=10.0.0.2:2305,g3=10.0.0.3:2305`.
-    replicas: String,
-    /// How many nodes must apply it.
-    copies: usize,
-    /// How many nodes can.
-    healthy: usize,
-}
-
-impl ForWrite {
-    /// `copies`: the configured number. By default these are more than half of the storages that should have the repository.
-    pub(super) fn new(
-        others: impl Iterator<Item = NodeHandle<NodeChannel>>,
-        copies: Option<u32>,
-        storages: usize,
-    ) -> Self {
-        let replica = |node: NodeHandle<NodeChannel>| {
-            let Source { storage, target, .. } = Source::new(node.storage(), &node.address());
-            format!("{}={}", utf8_percent_encode(&storage, ESCAPED), utf8_percent_encode(&target, ESCAPED))
-        };
-        let copies = copies.and_then(|copies| usize::try_from(copies).ok());
-        let replicas: Vec<String> = others.map(replica).collect();
-        Self { replicas: replicas.join(","), copies: copies.unwrap_or(storages / 2 + 1), healthy: replicas.len() + 1 }
-    }
-
-    /// Fails if fewer nodes than the write needs can apply it: it would be applied, and not count. `up_to_date`: how many healthy nodes
-    /// have all writes, if that is known.
-    pub(super) fn check(&self, up_to_date: Option<usize>) -> Result<(), Status> {
-        let (found, needed) = (up_to_date.unwrap_or(self.healthy).min(self.healthy), self.copies);
-        if found >= needed {
-            return Ok(());
-        }
-        let what = format!("a write needs {needed} healthy nodes with the latest data, and there are {found}");
-        Err(refusal::status(Code::Unavailable, NO_NODE, what))
-    }
+/// The other nodes that should have a write, as in `g2=10.0.0.2:2305,g3=10.0.0.3:2305`.
+fn replicas(nodes: &[NodeHandle<NodeChannel>]) -> HeaderValue {
+    let replica = |node: &NodeHandle<NodeChannel>| {
+        let Source { storage, target, .. } = Source::new(node.storage(), &node.address());
+        format!("{}={}", utf8_percent_encode(&storage, ESCAPED), utf8_percent_encode(&target, ESCAPED))
+    };
+    // Cannot fail: only printable ASCII is left.
+    HeaderValue::try_from(nodes.iter().map(replica).collect::<Vec<_>>().join(","))
+        .unwrap_or(HeaderValue::from_static(""))
 }
 
 /// Under which primary a call is sent.
@@ -94,7 +64,7 @@ pub(super) struct Route<'a> {
     pub(super) primary: &'a Primary,
     /// Whether the database says that the primary is up to date. Only then replicas learn its address, from which they copy.
     pub(super) is_source: bool,
-    pub(super) write: Option<&'a ForWrite>,
+    pub(super) write: Option<&'a WriteTargets<NodeChannel>>,
 }
 
 /// Adds what a node needs to the metadata of a call.
@@ -116,10 +86,9 @@ pub(super) fn set(
     {
         headers.insert(PRIMARY_ADDRESS_KEY, encoded(&Source::new(node.storage(), &node.address()).target));
     }
-    if let Some(ForWrite { replicas, copies, .. }) = write {
-        // Encoded already.
-        headers.insert(REPLICAS_KEY, HeaderValue::try_from(replicas).unwrap_or(HeaderValue::from_static("")));
-        headers.insert(COPIES_KEY, HeaderValue::from(*copies));
+    if let Some(write) = write {
+        headers.insert(REPLICAS_KEY, replicas(&write.replicas));
+        headers.insert(COPIES_KEY, HeaderValue::from(write.needed));
     }
     if let Some(deadline) = deadline {
         set_grpc_timeout(headers, deadline.saturating_duration_since(Instant::now()));

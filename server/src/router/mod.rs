@@ -25,18 +25,21 @@
 //! | `read`, `write` | the way of each kind of call |
 //! | `call`, `retry` | one attempt, and what follows if it fails |
 //! | `replay`, `response` | requests that can be sent again, and responses whose status waits for an acknowledgement |
-//! | `acknowledge` | group commit of acknowledgements |
+//! | `acknowledge` | makes a write count |
+//! | `create` | repositories that their first write creates |
+//! | `failing` | evidence against a primary that cannot write |
 //! | `reconcile` | makes replicas equal after a write that was not acknowledged |
 //! | `standard`, `reflection` | health checks and reflection |
 //! | `local` | a router over connections that it is given |
-//! | `nodes`, `hosts` | connections to nodes, and which of them should have a repository |
+//! | `nodes` | connections to nodes |
 //! | `refusal` | errors with their reasons |
 //! | `record`, `waiting` | metrics, and the calls that wait, for `quorate status` and the page |
 
 mod acknowledge;
 mod call;
+mod create;
+mod failing;
 mod field;
-mod hosts;
 mod local;
 mod metadata;
 mod nodes;
@@ -144,7 +147,7 @@ impl Router {
         let threads = options.threads.or_else(|| available_parallelism().ok().map(usize::from)).unwrap_or(1);
         let (phase, phases) = watch::channel(Phase::Runs);
         let (running, ended) = mpsc::channel(1);
-        let shared = Shared::new(supervisor, options, phases, &Background::start("quorate-acks", 0)?);
+        let shared = Shared::new(supervisor, options, phases, Background::start("quorate-acks", 0)?);
         for thread in 0..threads {
             // All that belongs to a connection stays on one thread, because waking another one costs more than the work of a call.
             let runtime = Builder::new_current_thread().enable_all().build()?;

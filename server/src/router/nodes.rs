@@ -14,11 +14,11 @@ use quorate::{
     },
 };
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 use tower::Layer as _;
 
@@ -51,6 +51,8 @@ pub(super) struct Slot {
 #[derive(Clone)]
 pub(super) struct Nodes {
     supervisor: Supervisor,
+    /// The nodes that pass this supervisor's own health checks.
+    reached: watch::Receiver<Arc<BTreeSet<NodeId>>>,
     open: Arc<Mutex<HashMap<NodeId, Node>>>,
 }
 
@@ -93,7 +95,7 @@ fn choose(pool: &[Pooled], lane: Lane) -> Option<usize> {
 
 impl Nodes {
     pub(super) fn new(supervisor: Supervisor) -> Self {
-        let nodes = Self { supervisor, open: Arc::default() };
+        let nodes = Self { reached: supervisor.watch_healthy_nodes(), supervisor, open: Arc::default() };
         tokio::spawn(nodes.clone().end_calls());
         nodes
     }
@@ -139,30 +141,31 @@ impl Nodes {
         Ok((known.errors.layer(connection), Slot { _taken: Arc::clone(&pooled.slots) }))
     }
 
-    /// Whether the quorum considers the node down.
+    /// Whether the quorum considers the node down, or this supervisor does not reach it.
     pub(super) fn is_down(&self, node: &NodeId) -> bool {
-        self.supervisor.health_consensus().is_some_and(|consensus| consensus.verdict(node) == Verdict::Unhealthy)
+        !self.reached.borrow().contains(node)
+            || self.supervisor.health_consensus().is_some_and(|consensus| consensus.verdict(node) == Verdict::Unhealthy)
     }
 
-    /// Ends the calls to each node that is voted down: a frozen one never responds. Returns when the supervisor has ended.
+    /// Ends the calls to each node that is down: a frozen or cut-off one never responds. Returns when the supervisor has ended.
     async fn end_calls(self) {
-        let mut consensus = self.supervisor.consensus();
+        let (mut consensus, mut reached) = (self.supervisor.consensus(), self.reached.clone());
         let mut ended = std::pin::pin!(self.supervisor.until_ended());
         loop {
             tokio::select! {
                 biased;
                 _ = &mut ended => return,
-                changed = consensus.changed() => if changed.is_err() { return },
+                Ok(()) = consensus.changed() => {}
+                Ok(()) = reached.changed() => {}
+                else => return,
             }
             self.open().retain(|node, known| {
-                if self.is_down(node) {
-                    for Pooled { link, .. } in known.lanes.iter().flatten() {
-                        link.probe.end_calls();
-                        // The connection to a frozen machine would never recover.
-                        link.probe.reconnect();
-                    }
+                let is_down = self.is_down(node);
+                // TCP would take its time to recover these connections. New ones are opened when the node is back.
+                for Pooled { link, .. } in known.lanes.iter().flatten().filter(|_| is_down) {
+                    link.probe.end_calls();
                 }
-                self.supervisor.node(node).is_some()
+                !is_down && self.supervisor.node(node).is_some()
             });
         }
     }

@@ -35,7 +35,7 @@ pub struct RouterOptions {
     pub path_key: String,
     /// The field of a call's first message that has the path, for calls without the metadata key.
     pub field: Option<FieldPath>,
-    /// Whether the first write creates an unknown repository.
+    /// Whether the first write creates an unknown repository. One that the service refuses leaves none behind.
     pub create: bool,
     /// Methods that only read, as `/package.Service/Method` with `*` for any text. Methods in no list are known by the first word
     /// of their name: `Get`, `List` and the like read.
@@ -44,8 +44,7 @@ pub struct RouterOptions {
     pub writes: Vec<String>,
     /// Methods without streams that may be applied twice, so that the router can repeat them when the outcome is unknown.
     pub repeatable: Vec<String>,
-    /// Number of up-to-date replicas that must have applied a write. Default: more than half of the storages that should have the
-    /// repository.
+    /// Number of up-to-date replicas that must have applied a write. Default: the majority, by [`quorate::rules::quorum`].
     pub copies: Option<u32>,
     /// How long a call waits for a node that can answer it. Default 10 s.
     #[serde(deserialize_with = "duration")]
@@ -53,6 +52,8 @@ pub struct RouterOptions {
     /// Whether reads go on from cached knowledge while this router does not reach the database. They may then miss writes, and have the
     /// trailer `quorate-stale`. Default `true`; with `false` they wait and fail like writes.
     pub stale_reads: bool,
+    /// Whether a primary is replaced when its writes fail although it passes its health checks. Default `true`.
+    pub replace_failing_primary: bool,
     /// Number of threads. Default: one for each processor.
     pub threads: Option<usize>,
 }
@@ -74,6 +75,7 @@ impl Default for RouterOptions {
             copies: None,
             hold: Duration::from_secs(10),
             stale_reads: true,
+            replace_failing_primary: true,
             threads: None,
         }
     }

@@ -206,7 +206,7 @@ impl Calls {
         let freshness = if wants_primary { Freshness::Latest } else { Freshness::Cached };
         let replicas = match self.supervisor.lookup(&call.target, freshness).await {
             Ok(found) => self.led_by(&call.target, found, wants_primary).await,
-            Err(error) if wants_primary => return Err(Failed::of(&error, &call.path)),
+            Err(error) if wants_primary => return Err(self.without_fit_primary(call, &error).await),
             Err(error) => {
                 self.without_primary(&call.target, &error).await.ok_or_else(|| Failed::of(&error, &call.path))?
             }

@@ -4,6 +4,7 @@
 //! that changes nothing, `quorate.node.v1.Node/Reconcile`, until the database acknowledges it.
 
 use super::{
+    acknowledge,
     call::{Call, Retries},
     metadata::{PATH_KEY, encoded},
     record::Record,
@@ -150,8 +151,8 @@ async fn reconcile(calls: &Calls, target: &Target) -> Attempt {
         let is_gone = matches!(calls.supervisor.primary(target).await, Err(Error::RepositoryNotFound));
         return if is_gone { Attempt::Last } else { Attempt::Failed };
     };
-    let began = Instant::now();
-    let mut response = match calls.send_write(&mut call, &primary).await {
+    let mut attempt = acknowledge::Attempt::new(Arc::clone(&primary));
+    let mut response = match calls.send_write(&mut call, &mut attempt).await {
         Ok(response) => response,
         Err(failed) => return if failed.failure == Failure::Final { Attempt::Last } else { Attempt::Failed },
     };
@@ -159,7 +160,7 @@ async fn reconcile(calls: &Calls, target: &Target) -> Attempt {
     let (Ok(()), Some(trailers)) = (finished, response.trailers()) else { return Attempt::Failed };
     let status = response::status(trailers);
     match status.code() {
-        Code::Ok => match calls.acknowledge(target, &primary, began, [trailers, &response.head.headers]).await {
+        Code::Ok => match calls.acknowledge(target, &attempt, [trailers, &response.head.headers]).await {
             Err(status) if status.code() == Code::Aborted => Attempt::Failed,
             Ok(()) | Err(_) => Attempt::Last,
         },

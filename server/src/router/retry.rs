@@ -5,6 +5,8 @@
 pub(super) enum Failure {
     /// The attempt had no effect, and waiting does not help: the repository is unknown, for example.
     Final,
+    /// The attempt had no effect, and waiting may help. If it does not, the error is final.
+    Pending,
     /// The attempt had no effect: there was no node, the node never received a message, or its fence refused the call.
     Refused,
     /// The node may have applied the call, but its response was lost, or the database did not acknowledge the write.
@@ -41,7 +43,7 @@ pub(super) fn decide(Facts { failure, may_be_applied, is_idempotent, can_replay,
     match (may_retry, may_be_applied, failure) {
         (true, _, _) => Decision::Retry,
         (false, true, _) => Decision::OutcomeUnknown,
-        (false, false, Failure::Final) => Decision::Fail,
+        (false, false, Failure::Final | Failure::Pending) => Decision::Fail,
         (false, false, Failure::Refused | Failure::Lost) => Decision::NoNode,
     }
 }
@@ -57,6 +59,8 @@ mod tests {
             (Refused, false, false, true, true, NoNode),
             (Refused, false, true, false, false, NoNode),
             (Final, false, true, true, false, Fail),
+            (Pending, false, false, true, false, Retry),
+            (Pending, false, false, true, true, Fail),
             // A read.
             (Lost, false, true, true, false, Retry),
             (Lost, false, true, true, true, NoNode),

@@ -2,10 +2,10 @@
 
 use super::{
     Phase,
-    acknowledge::Acknowledger,
     call::{Call, Retries},
+    create::Creations,
+    failing::FailingPrimaries,
     field,
-    hosts::Hosts,
     metadata::{self, PATH_KEY, REQUEST_ID_KEY, encoded},
     nodes::Nodes,
     options::RouterOptions,
@@ -51,8 +51,10 @@ pub(super) fn is_internal(name: &str) -> bool {
 pub(super) struct Shared {
     pub(super) supervisor: Supervisor,
     pub(super) options: Arc<RouterOptions>,
-    pub(super) hosts: Hosts,
-    pub(super) acknowledger: Acknowledger,
+    /// Where the database is changed. It ends after the router's threads.
+    pub(super) background: Background,
+    pub(super) creations: Arc<Creations>,
+    pub(super) failing: Arc<FailingPrimaries>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) waiting: Arc<Waiting>,
     pub(super) buffered: BufferedTotal,
@@ -60,16 +62,16 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// `thread` is where writes are acknowledged.
     pub(super) fn new(
         supervisor: Supervisor,
         options: RouterOptions,
         phases: watch::Receiver<Phase>,
-        thread: &Background,
+        background: Background,
     ) -> Self {
         Self {
-            hosts: Hosts::new(supervisor.clone()),
-            acknowledger: Acknowledger::new(&supervisor, thread),
+            background,
+            creations: Arc::default(),
+            failing: Arc::default(),
             waiting: Arc::new(Waiting::new(supervisor.meter().clone())),
             supervisor,
             options: Arc::new(options),
@@ -104,7 +106,7 @@ impl Calls {
     pub(super) fn new(shared: Shared) -> Self {
         Self {
             nodes: Nodes::new(shared.supervisor.clone()),
-            health: OwnHealth::new(&shared.supervisor),
+            health: OwnHealth::new(&shared),
             shared,
             turn: AtomicUsize::new(0),
             id_prefix: Uuid::new_v4().as_u64_pair().0,

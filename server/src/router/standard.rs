@@ -9,27 +9,47 @@ use super::{
     refusal::{self, NO_NODE},
     replay::ReplayBody,
     response::{self, Ending, Next, Response},
-    service::{Calls, is_internal},
+    service::{Calls, Shared, is_internal},
 };
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, request::Parts};
-use quorate::Supervisor;
-use std::future::poll_fn;
+use std::{future::poll_fn, pin::pin, time::Duration};
+use tokio::time::sleep;
 use tonic::{Code, Status, body::Body};
 use tonic_health::{ServingStatus, pb::health_server::HealthServer, server::HealthService};
 use tower::Service as _;
 
 const HEALTH: &str = "/grpc.health.v1.Health/";
+/// How often the router checks whether it still has its database.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The health of the router itself, for load balancers.
 pub(super) struct OwnHealth(HealthServer<HealthService>);
 
 impl OwnHealth {
-    pub(super) fn new(supervisor: &Supervisor) -> Self {
+    pub(super) fn new(shared: &Shared) -> Self {
         let (reporter, _) = tonic_health::server::health_reporter();
-        let (ended, health) = (supervisor.until_ended(), reporter.clone());
+        let (health, supervisor, mut phases) = (reporter.clone(), shared.supervisor.clone(), shared.phases.clone());
+        let (stale_reads, mut reached) = (shared.options.stale_reads, supervisor.watch_healthy_nodes());
         tokio::spawn(async move {
-            ended.await;
+            let (mut ended, mut reported) = (pin!(supervisor.until_ended()), ServingStatus::Serving);
+            while *phases.borrow() == Phase::Runs {
+                // As long as reads are served it stays in: the database may be down for all routers.
+                let can_route =
+                    supervisor.database_error().is_none() || (stale_reads && supervisor.answers_from_memory());
+                let can_serve = can_route && !reached.borrow_and_update().is_empty();
+                let status = if can_serve { ServingStatus::Serving } else { ServingStatus::NotServing };
+                if std::mem::replace(&mut reported, status) != status {
+                    health.set_service_status("", status).await;
+                }
+                tokio::select! {
+                    biased;
+                    _ = &mut ended => break,
+                    Ok(()) = phases.changed() => {}
+                    Ok(()) = reached.changed() => {}
+                    () = sleep(HEALTH_INTERVAL) => {}
+                }
+            }
             health.set_service_status("", ServingStatus::NotServing).await;
         });
         Self(HealthServer::new(HealthService::from_health_reporter(reporter)))

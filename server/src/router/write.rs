@@ -2,9 +2,12 @@
 
 use super::{
     Phase,
+    acknowledge::Attempt,
     call::{BACKOFF_MAX, Call, Failed, Interruption, Wait},
-    metadata::{APPLIED_KEY, ForWrite, Route, applied},
-    refusal::{self, APPLIED_MISSING},
+    create::Creator,
+    failing,
+    metadata::Route,
+    refusal,
     response::{self, Ending, Next, Response},
     retry::Failure,
     service::Calls,
@@ -12,15 +15,13 @@ use super::{
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use quorate::{
-    Error, Written,
-    actors::NodeHandle,
+    Error,
     fencing::FenceRefusal,
     rules::{
         cache::lookup::{Freshness, Source},
-        election::{Primary, Target},
+        election::Primary,
         ids::NodeId,
     },
-    store::{NewRepository, Refused},
 };
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -36,9 +37,11 @@ pub(super) struct Write {
     call: Call,
     /// Whether an attempt that has ended may have been applied.
     was_applied: bool,
-    /// The primary of the attempt that has a response, and when it was sent.
-    attempt: Option<(Arc<Primary>, Instant)>,
+    /// The current attempt, once it has a primary.
+    attempt: Option<Attempt>,
     is_acknowledged: bool,
+    /// Only with `create = true`.
+    creator: Option<Creator>,
 }
 
 impl Drop for Write {
@@ -46,12 +49,16 @@ impl Drop for Write {
         if self.may_be_applied() && !self.is_acknowledged {
             self.calls.reconciler.schedule(&self.call.target);
         }
+        if let Some(creator) = self.creator.as_ref().filter(|_| self.may_be_applied() || self.is_acknowledged) {
+            creator.keep();
+        }
     }
 }
 
 impl Write {
     pub(super) fn new(calls: Arc<Calls>, call: Call) -> Self {
-        Self { calls, call, was_applied: false, attempt: None, is_acknowledged: false }
+        let creator = calls.options.create.then(|| Creator::new(&calls, &call.target));
+        Self { calls, call, was_applied: false, attempt: None, is_acknowledged: false, creator }
     }
 
     fn may_be_applied(&self) -> bool {
@@ -85,13 +92,16 @@ impl Write {
 
     /// Retries until a response is worth passing on.
     async fn until_response(&mut self) -> Result<Response, Status> {
+        if let Some(creator) = &self.creator {
+            creator.ready().await;
+        }
         loop {
             let mut failed = match self.try_once().await {
                 Ok(response) => return Ok(response),
                 Err(failed) => failed,
             };
             self.was_applied |= failed.failure == Failure::Lost;
-            if let Some((primary, _)) = self.attempt.take() {
+            if let Some(Attempt { primary, .. }) = self.attempt.take() {
                 let known = refusal::known_epoch(&failed.status).filter(|known| Some(*known) > primary.epoch);
                 failed.wait = known.map_or(Wait::later_than(primary.epoch), Wait::Epoch);
             }
@@ -102,9 +112,8 @@ impl Write {
     async fn try_once(&mut self) -> Result<Response, Failed> {
         let calls = Arc::clone(&self.calls);
         let primary = calls.confirmed_primary(&self.call, calls.options.create).await?;
-        let began = Instant::now();
-        self.attempt = Some((Arc::clone(&primary), began));
-        let mut response = calls.send_write(&mut self.call, &primary).await?;
+        let attempt = self.attempt.insert(Attempt::new(Arc::clone(&primary)));
+        let mut response = calls.send_write(&mut self.call, attempt).await?;
         let lost = |status| Failed::new(Failure::Lost, status);
         if self.call.is_idempotent {
             response.finish().await.map_err(lost)?;
@@ -118,6 +127,7 @@ impl Write {
         }
         let status = response::status(trailers);
         if let Some(failure) = fence_failure(&status, &primary) {
+            self.count_against_primary(&status);
             return Err(Failed::new(failure, status));
         }
         // A node that shuts down ends its calls like this. If it stays primary, the status is the service's own.
@@ -131,13 +141,19 @@ impl Write {
         Ok(response)
     }
 
+    fn count_against_primary(&self, status: &Status) {
+        if let Some((attempt, failure)) = self.attempt.as_ref().zip(failing::evidence(status)) {
+            self.calls.write_failed(attempt, failure);
+        }
+    }
+
     async fn acknowledge(&mut self, trailers: &HeaderMap, headers: &HeaderMap) -> Result<(), Status> {
-        let Some((primary, began)) = self.attempt.clone() else { return Err(Status::internal("no node was called")) };
+        let Some(attempt) = &self.attempt else { return Err(Status::internal("no node was called")) };
         let responded = Instant::now();
-        let acknowledged = self.calls.acknowledge(&self.call.target, &primary, began, [trailers, headers]).await;
+        let acknowledged = self.calls.acknowledge(&self.call.target, attempt, [trailers, headers]).await;
         self.call.record.added(responded.elapsed());
         self.is_acknowledged = acknowledged.is_ok();
-        acknowledged
+        acknowledged.inspect(|()| self.calls.failing.succeeded(&attempt.primary))
     }
 
     /// The status for the client after the node's last frame. `Ok`: the node's own.
@@ -147,7 +163,8 @@ impl Write {
             return if self.is_acknowledged { Ok(()) } else { self.acknowledge(trailers, headers).await };
         }
         let (status, is_delivered) = (response::status(trailers), self.call.body.withdraw());
-        let failure = self.attempt.as_ref().and_then(|(primary, _)| fence_failure(&status, primary));
+        let failure = self.attempt.as_ref().and_then(|attempt| fence_failure(&status, &attempt.primary));
+        self.count_against_primary(&status);
         self.was_applied |=
             failure == Some(Failure::Lost) || (failure.is_none() && is_delivered && UNCONTROLLED.contains(&code));
         match failure {
@@ -208,11 +225,26 @@ impl Calls {
             self.create(&call.target).await.map_err(|error| Failed::of(&error, &call.path))?;
             found = self.supervisor.lookup(&call.target, Freshness::Cached).await;
         }
-        let found = found.map_err(|error| Failed::of(&error, &call.path))?;
+        let found = match found {
+            Ok(found) => found,
+            Err(error) => return Err(self.without_fit_primary(call, &error).await),
+        };
         match found.source {
             Source::Fresh | Source::Memory => Ok(found.primary),
             Source::Failsafe | Source::Behind => Err(self.unconfirmed(call)),
         }
+    }
+
+    /// The failure of a call that needs the primary, and whose lookup has failed. An outdated primary is replaced as soon as the node of
+    /// an up-to-date replica is voted up.
+    pub(super) async fn without_fit_primary(&self, call: &Call, error: &Error) -> Failed {
+        if matches!(error, Error::PrimaryOutdated { .. })
+            && let Ok(read) = self.supervisor.repository(&call.target).await
+            && read.facts.replicas.iter().any(|one| Some(one.generation) == read.facts.generation && !one.marked)
+        {
+            return Failed::new(Failure::Pending, refusal::of(error));
+        }
+        Failed::of(error, &call.path)
     }
 
     /// The failure of a call that needs the database's word, and has only a cached or stale one.
@@ -223,60 +255,19 @@ impl Calls {
         }
     }
 
-    async fn create(&self, target: &Target) -> Result<(), Error> {
-        let Target::Path(virtual_storage, path) = target else { return Err(Error::RepositoryNotFound) };
-        let config = self.supervisor.config();
-        let here = config.virtual_storages.iter().filter(|of| of.name == *virtual_storage);
-        let storages = here.flat_map(|of| of.nodes.iter().map(|node| node.storage.clone())).collect();
-        match self
-            .supervisor
-            .repository_create(&NewRepository::new(virtual_storage.clone(), path.clone(), storages))
-            .await
-        {
-            // Another call was faster.
-            Ok(_) | Err(Error::Refused(Refused::PathTaken)) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Sends a write to the primary, unless too few nodes could apply it.
-    pub(super) async fn send_write(&self, call: &mut Call, primary: &Primary) -> Result<Response, Failed> {
-        let id = |storage| NodeId::new(primary.virtual_storage.clone(), storage);
-        let refused = |status| Failed::new(Failure::Refused, status);
-        let node = id(primary.storage.clone());
+    /// Sends a write to the primary, unless it could not get a write quorum.
+    pub(super) async fn send_write(&self, call: &mut Call, attempt: &mut Attempt) -> Result<Response, Failed> {
+        let primary = &*attempt.primary;
+        let node = NodeId::new(primary.virtual_storage.clone(), primary.storage.clone());
         let node = self.supervisor.node(&node).ok_or(Error::PrimaryNotConfigured(node));
-        let node = node.map_err(|error| refused(refusal::of(&error)))?;
-        let hosts = self.hosts.of(&call.target).await.map_err(|error| Failed::of(&error, &call.path))?;
-        let others = hosts.iter().filter(|storage| **storage != primary.storage);
-        let others =
-            others.filter_map(|storage| self.supervisor.node(&id(storage.clone())).filter(NodeHandle::is_healthy));
-        let write = ForWrite::new(others, self.options.copies, hosts.len());
-        write.check(self.hosts.up_to_date(&call.target).await).map_err(refused)?;
-        self.send(call, &node, Route { primary, is_source: true, write: Some(&write) }).await
-    }
-
-    /// Has the database acknowledge a write that was sent at `began`. `metadata`: the trailers and headers of its response.
-    pub(super) async fn acknowledge(
-        &self,
-        target: &Target,
-        primary: &Primary,
-        began: Instant,
-        metadata: [&HeaderMap; 2],
-    ) -> Result<(), Status> {
-        let applied = metadata.into_iter().find_map(applied).ok_or_else(|| {
-            let what = format!(
-                "{} did not say in the trailer `{APPLIED_KEY}` which storages applied the write, so it does not count",
-                primary.storage
-            );
-            refusal::status(Code::FailedPrecondition, APPLIED_MISSING, what)
+        let node = node.map_err(|error| Failed::new(Failure::Refused, refusal::of(&error)))?;
+        let targets = self.supervisor.write_quorum(primary, self.options.copies.into()).await;
+        let mut targets = targets.map_err(|error| match error {
+            // It was removed after the lookup, and may be created again.
+            Error::RepositoryNotFound => Failed::new(Failure::Pending, Failed::of(&error, &call.path).status),
+            error => Failed::of(&error, &call.path),
         })?;
-        let mut write = Written::new(primary.clone(), applied);
-        write.copies = self.options.copies;
-        let acknowledged = self.acknowledger.acknowledge(write, Instant::now() + self.options.hold).await;
-        let has_too_few = acknowledged.as_ref().is_err_and(|error| matches!(**error, Error::TooFewCopies { .. }));
-        self.hosts.doubt(target, has_too_few);
-        acknowledged.map_err(|error| refusal::outcome_unknown(Status::aborted(error.to_string())))?;
-        self.reconciler.settle(target, began);
-        Ok(())
+        attempt.learners = std::mem::take(&mut targets.learners);
+        self.send(call, &node, Route { primary, is_source: true, write: Some(&targets) }).await
     }
 }

@@ -1,0 +1,112 @@
+//! With `create = true` the first write creates its repository: a node takes no write without an epoch. If that write and those beside it
+//! have had no effect, the repository is removed again.
+
+use super::service::{Calls, Shared};
+use quorate::{
+    Error,
+    rules::{election::Target, ids::RepositoryId},
+    store::{NewRepository, Refused},
+};
+use std::{
+    collections::HashMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+use tokio::sync::watch;
+
+/// The repositories with writes in progress.
+#[derive(Default)]
+pub(super) struct Creations(Mutex<HashMap<Target, Writes>>);
+
+#[derive(Default)]
+struct Writes {
+    in_progress: usize,
+    /// The repository, if one of them has created it.
+    created: Option<RepositoryId>,
+    may_have_effect: bool,
+    /// Closed when its removal has ended.
+    removal: Option<watch::Receiver<()>>,
+}
+
+impl Creations {
+    fn all(&self) -> MutexGuard<'_, HashMap<Target, Writes>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A write that may create its repository. The last one that is dropped removes it.
+pub(super) struct Creator {
+    shared: Shared,
+    target: Target,
+}
+
+impl Creator {
+    pub(super) fn new(shared: &Shared, target: &Target) -> Self {
+        shared.creations.all().entry(target.clone()).or_default().in_progress += 1;
+        Self { shared: shared.clone(), target: target.clone() }
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Writes) -> T) -> Option<T> {
+        self.shared.creations.all().get_mut(&self.target).map(change)
+    }
+
+    pub(super) fn keep(&self) {
+        self.change(|writes| writes.may_have_effect = true);
+    }
+
+    /// Returns when no removal is under way.
+    pub(super) async fn ready(&self) {
+        if let Some(mut removal) = self.change(|writes| writes.removal.clone()).flatten() {
+            let _ = removal.changed().await;
+        }
+    }
+}
+
+impl Drop for Creator {
+    fn drop(&mut self) {
+        let mut all = self.shared.creations.all();
+        let Some(writes) = all.get_mut(&self.target) else { return };
+        if writes.in_progress > 1 {
+            writes.in_progress -= 1;
+        } else if let Some(created) = writes.created.take().filter(|_| !writes.may_have_effect) {
+            let (ended, removal) = watch::channel(());
+            writes.removal = Some(removal);
+            drop(all);
+            // Takes this write's place.
+            let remover = Creator { shared: self.shared.clone(), target: self.target.clone() };
+            self.shared.background.spawn(async move {
+                match remover.shared.supervisor.repository_discard(created).await {
+                    // Another router has written to it.
+                    Ok(_) | Err(Error::Refused(Refused::FactsMoved) | Error::RepositoryNotFound) => {}
+                    Err(error) => {
+                        tracing::warn!(%error, repository_id = created.0, "an empty repository was not removed")
+                    }
+                }
+                drop((ended, remover));
+            });
+        } else {
+            all.remove(&self.target);
+        }
+    }
+}
+
+impl Calls {
+    /// Goes on if the call is cancelled.
+    pub(super) async fn create(&self, target: &Target) -> Result<(), Error> {
+        let Target::Path(virtual_storage, path) = target else { return Err(Error::RepositoryNotFound) };
+        let config = self.supervisor.config();
+        let here = config.virtual_storages.iter().filter(|of| of.name == *virtual_storage);
+        let storages = here.flat_map(|of| of.nodes.iter().map(|node| node.storage.clone())).collect();
+        let new = NewRepository::new(virtual_storage.clone(), path.clone(), storages);
+        let creator = Creator::new(self, target);
+        let creating = async move {
+            match creator.shared.supervisor.repository_create(&new).await {
+                Ok(created) => drop(creator.change(|writes| writes.created = Some(created.repository))),
+                // Another call was faster.
+                Err(Error::Refused(Refused::PathTaken)) => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        };
+        self.background.run(creating).await.unwrap_or(Err(Error::Stopped))
+    }
+}
