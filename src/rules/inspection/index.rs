@@ -1,7 +1,10 @@
 //! All repositories by the state of their replicas. Kept in memory, so that only changed repositories are read again.
 
-use super::{Availability, Placement, availability};
-use crate::rules::ids::{NodeId, RepositoryId, Storage, VirtualStorage};
+use super::{Availability, Placement, StateCount, availability};
+use crate::rules::{
+    election::{ElectionFacts, ReplicaFacts},
+    ids::{NodeId, RepositoryId, Storage, VirtualStorage},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
@@ -22,10 +25,14 @@ pub struct RepositoryState {
     pub up_to_date: BTreeSet<Storage>,
     /// The storages with another replica: outdated, lost, or marked for deletion.
     pub others: BTreeSet<Storage>,
+    /// Those of `others` that are marked for deletion.
+    pub(super) marked: BTreeSet<Storage>,
+    /// The assigned storages; empty: all. `None`: exactly those with a replica on record, which is usual and takes no memory.
+    pub(super) assigned: Option<BTreeSet<Storage>>,
 }
 
 impl RepositoryState {
-    /// Describes a state.
+    /// Describes a state in which exactly the storages with a replica are assigned.
     #[must_use]
     pub fn new(
         virtual_storage: VirtualStorage,
@@ -33,7 +40,42 @@ impl RepositoryState {
         up_to_date: BTreeSet<Storage>,
         others: BTreeSet<Storage>,
     ) -> Self {
-        Self { virtual_storage, primary, up_to_date, others }
+        Self { virtual_storage, primary, up_to_date, others, marked: BTreeSet::new(), assigned: None }
+    }
+
+    /// Adds the assigned storages, of which none means all, and those with a replica that is marked for deletion.
+    #[must_use]
+    pub fn with_assignments(mut self, assigned: BTreeSet<Storage>, marked: BTreeSet<Storage>) -> Self {
+        self.marked = &marked & &self.others;
+        self.assigned = (assigned != self.recorded()).then_some(assigned);
+        self
+    }
+
+    /// The state of one repository.
+    #[must_use]
+    pub fn of(facts: &ElectionFacts) -> Self {
+        let storages = |holds: &dyn Fn(&ReplicaFacts) -> bool| {
+            facts.replicas.iter().filter(|replica| holds(replica)).map(|replica| replica.storage.clone()).collect()
+        };
+        let fits = |replica: &ReplicaFacts| Some(replica.generation) == facts.generation && !replica.marked;
+        let (up_to_date, others) = (storages(&fits), storages(&|replica| !fits(replica)));
+        Self::new(facts.virtual_storage.clone(), facts.primary.clone(), up_to_date, others)
+            .with_assignments(facts.assignments.iter().cloned().collect(), storages(&|replica| replica.marked))
+    }
+
+    /// A state for a store that only counts placements, which do not say where outdated replicas are. Any other configured storages
+    /// stand in for them.
+    #[must_use]
+    pub fn like(placement: Placement, configured: &BTreeSet<Storage>) -> StateCount {
+        let Placement { virtual_storage, primary, replicas, up_to_date, repositories } = placement;
+        let outdated = place(replicas).saturating_sub(up_to_date.len());
+        let others = configured.difference(&up_to_date).take(outdated).cloned().collect();
+        (Self::new(virtual_storage, primary, up_to_date, others), repositories)
+    }
+
+    /// The storages with a replica that is not marked for deletion.
+    pub(super) fn recorded(&self) -> BTreeSet<Storage> {
+        self.up_to_date.iter().chain(self.others.difference(&self.marked)).cloned().collect()
     }
 
     /// This number of repositories in this state.
@@ -48,7 +90,7 @@ impl RepositoryState {
         }
     }
 
-    /// Whether a repository in this state can be written while exactly these nodes are healthy.
+    /// Whether a repository in this state can be written with one copy while exactly these nodes are healthy.
     #[must_use]
     pub fn availability(&self, healthy: &BTreeSet<NodeId>) -> Availability {
         availability([&self.placement(1)], healthy)
@@ -158,14 +200,22 @@ impl RepositoryIndex {
     #[must_use]
     pub fn placements(&self) -> Vec<Placement> {
         let mut groups = BTreeMap::<Placement, u64>::new();
-        for (state, number) in &self.states {
-            let count = self.counts.get(place(*number)).copied().unwrap_or(0);
-            if count > 0 {
-                let sum = groups.entry(state.placement(0)).or_default();
-                *sum = sum.saturating_add(count);
-            }
+        for (state, count) in self.in_use() {
+            let sum = groups.entry(state.placement(0)).or_default();
+            *sum = sum.saturating_add(count);
         }
         groups.into_iter().map(|(group, repositories)| Placement { repositories, ..group }).collect()
+    }
+
+    /// The states with the numbers of their repositories.
+    #[must_use]
+    pub fn states(&self) -> Vec<StateCount> {
+        self.in_use().map(|(state, count)| (state.clone(), count)).collect()
+    }
+
+    fn in_use(&self) -> impl Iterator<Item = (&RepositoryState, u64)> {
+        let count = |number: &u32| self.counts.get(place(*number)).copied().filter(|count| *count > 0);
+        self.states.iter().filter_map(move |(state, number)| Some((state, count(number)?)))
     }
 
     /// The next repositories whose state is wanted, in order of id, at most `limit`.

@@ -2,9 +2,17 @@
 //! which primaries changed.
 
 mod changes;
+mod conditions;
+mod demands;
 mod index;
 mod placements;
+#[cfg(test)]
+mod tests;
+mod totals;
 
 pub use changes::{ChangeGroup, ChangeSummary, merge, merge_groups};
+pub use conditions::{Assessment, Conditions, Elections, Obstacle, ReplicaRole};
+pub use demands::{DEMAND_TTL, InvalidWriteQuorum, WriteDemands};
 pub use index::{RepositoryGroup, RepositoryIndex, RepositoryState};
 pub use placements::{Availability, Forecast, Placement, availability, forecast, forecast_of, forecasts};
+pub use totals::{AccessCounts, Impact, PlannedStop, StateCount};

@@ -1,5 +1,8 @@
 //! Repositories grouped by the state of their replicas. A million repositories are a few groups, so every question about
 //! them is answered at once.
+//!
+//! A placement has no assignments, so these functions assume that a write needs one copy. Reports use
+//! [`Conditions`](super::Conditions), which knows the write quorum.
 
 use crate::rules::ids::{NodeId, Storage, VirtualStorage};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +62,8 @@ impl Placement {
     }
 }
 
-/// Counts the repositories that can be written while exactly these nodes are healthy.
+/// Counts the repositories that can be written with one copy while exactly these nodes are healthy. For other write quorums see
+/// [`Conditions::counts`](super::Conditions::counts).
 #[must_use]
 pub fn availability<'a>(
     placements: impl IntoIterator<Item = &'a Placement>,
@@ -146,18 +150,20 @@ impl Forecast {
             return;
         }
         self.primaries = self.primaries.saturating_add(repositories);
-        let successors = u64::try_from(remaining.len()).unwrap_or(u64::MAX);
-        let (Some(each), Some(rest)) = (repositories.checked_div(successors), repositories.checked_rem(successors))
-        else {
-            return;
-        };
-        // The first ones take the rest, so that the sum is exact.
-        for (position, storage) in (0u64..).zip(remaining) {
-            let moved = each.saturating_add(u64::from(position < rest));
-            if moved > 0 {
-                let sum = self.moves.entry((*storage).clone()).or_default();
-                *sum = sum.saturating_add(moved);
-            }
+        spread(&mut self.moves, remaining, repositories);
+    }
+}
+
+/// Adds primaries to `moves`, in equal parts for the successors.
+pub(super) fn spread(moves: &mut BTreeMap<Storage, u64>, successors: &[&Storage], repositories: u64) {
+    let parts = u64::try_from(successors.len()).unwrap_or(u64::MAX);
+    let (Some(each), Some(rest)) = (repositories.checked_div(parts), repositories.checked_rem(parts)) else { return };
+    // The first ones take the rest, so that the sum is exact.
+    for (position, storage) in (0u64..).zip(successors) {
+        let moved = each.saturating_add(u64::from(position < rest));
+        if moved > 0 {
+            let sum = moves.entry((*storage).clone()).or_default();
+            *sum = sum.saturating_add(moved);
         }
     }
 }
