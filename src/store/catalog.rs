@@ -7,7 +7,7 @@ use crate::rules::{
 };
 use std::collections::BTreeSet;
 
-/// The repositories whose primary or replicas may have changed since a position.
+/// The repositories whose primary, replicas or assignments may have changed since a position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangedRepositories {
@@ -93,21 +93,24 @@ mod documents {
     /// Separates storages. No name contains it.
     const SEPARATOR: char = '\u{1f}';
 
-    /// Virtual storage, primary, up-to-date storages, other ones, ids. Rows with invalid names are skipped: no node has such
-    /// a name.
+    /// Storages, joined by [`SEPARATOR`].
+    type Names = Option<String>;
+
+    /// Virtual storage, primary, up-to-date storages, other ones, marked ones, assigned ones, ids. Rows with invalid names are skipped:
+    /// no node has such a name.
     #[derive(Deserialize)]
-    pub(in crate::store) struct GroupRow(String, Option<String>, Option<String>, Option<String>, Vec<RepositoryId>);
+    pub(in crate::store) struct GroupRow(String, Option<String>, Names, Names, Names, Names, Vec<RepositoryId>);
 
     impl GroupRow {
         pub(in crate::store) fn read(self) -> Option<RepositoryGroup> {
-            let GroupRow(virtual_storage, primary, up_to_date, others, repositories) = self;
-            let storages = |names: Option<String>| -> BTreeSet<Storage> {
+            let GroupRow(virtual_storage, primary, up_to_date, others, marked, assigned, repositories) = self;
+            let storages = |names: Names| -> BTreeSet<Storage> {
                 names.iter().flat_map(|names| names.split(SEPARATOR)).flat_map(str::parse).collect()
             };
             let primary = primary.and_then(|name| name.parse().ok());
             let state =
                 RepositoryState::new(virtual_storage.parse().ok()?, primary, storages(up_to_date), storages(others));
-            Some(RepositoryGroup::new(state, repositories))
+            Some(RepositoryGroup::new(state.with_assignments(storages(assigned), storages(marked)), repositories))
         }
     }
 

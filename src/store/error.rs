@@ -102,6 +102,7 @@ operations! {
     RepositoriesAdd => "repositories_add",
     RepositoryStates => "repository_states",
     RepositoriesSearch => "repositories_search",
+    WriteDemands => "write_demands",
 }
 
 /// The kind of error; one for each case that callers handle differently.

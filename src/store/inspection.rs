@@ -39,8 +39,8 @@ pub trait InspectionStore: Send + Sync {
         let _ = open_for;
         Box::pin(ready(Ok(None)))
     }
-    /// Returns the repositories whose primary or replicas may have changed since a position; without one, only the current
-    /// position. `None` (default): the store does not know, and all repositories are read each time.
+    /// Returns the repositories whose primary, replicas or assignments may have changed since a position; without one, only the
+    /// current position. `None` (default): the store does not know, and all repositories are read each time.
     fn repositories_changed<'a>(&'a self, since: Option<&'a FeedPosition>) -> Answer<'a, Option<ChangedRepositories>> {
         let _ = since;
         Box::pin(ready(Ok(None)))

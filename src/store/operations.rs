@@ -5,10 +5,16 @@ use super::{
 };
 use crate::rules::{
     ids::{NodeId, SupervisorName, VirtualStorage},
+    inspection::WriteDemands,
     labels::{ClusterLabels, LabelChange},
+    quorum::WriteQuorum,
     time::Age,
 };
-use std::{collections::BTreeMap, future::ready, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::ready,
+    time::Duration,
+};
 
 /// What operators do. Operations are kept for a year.
 pub trait OperationStore: Send + Sync {
@@ -50,6 +56,21 @@ pub trait OperationStore: Send + Sync {
         let _ = change;
         let what = "this store has no names of clusters and zones";
         Box::pin(ready(Err(StoreError::with_source(StoreOp::Labels, StoreErrorKind::Other, what))))
+    }
+    /// Returns the operator's setting of the write quorum, and the demands of routers that were stored within
+    /// [`DEMAND_TTL`](crate::rules::inspection::DEMAND_TTL). Default: none.
+    fn write_demands(&self) -> Answer<'_, WriteDemands> {
+        Box::pin(ready(Ok(WriteDemands::default())))
+    }
+    /// Replaces and renews the demands of a supervisor's routers; without a supervisor, replaces the setting, which is one quorum.
+    /// Removes expired demands. Returns `false` (default) if the store keeps none.
+    fn write_demand_set<'a>(
+        &'a self,
+        by: Option<&'a SupervisorName>,
+        quorums: &'a BTreeSet<WriteQuorum>,
+    ) -> Answer<'a, bool> {
+        let _ = (by, quorums);
+        Box::pin(ready(Ok(false)))
     }
     /// Records the quorum's verdict about a node, unless it is the last recorded one; a node without a record counts as
     /// healthy. Returns whether it was recorded. Default: records nothing.
@@ -195,14 +216,33 @@ pub struct Maintenance {
 pub(super) const FIRST_RELEASE: &str = "20261125000008";
 
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
-pub(super) use documents::{MaintenanceDoc, OperationRow};
+pub(super) use documents::{MaintenanceDoc, OperationRow, demands, quorums_text};
 
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
 mod documents {
-    use super::{FailoverPause, Maintenance, Operation};
+    use super::{BTreeSet, FailoverPause, Maintenance, Operation, WriteDemands, WriteQuorum};
     use crate::rules::{ids::NodeId, time::Age};
     use serde::Deserialize;
     use std::time::Duration;
+
+    /// Write quorums as they are stored.
+    pub(in crate::store) fn quorums_text(quorums: &BTreeSet<WriteQuorum>) -> String {
+        quorums.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+    }
+
+    /// `rows`: supervisor and quorums. The setting has no supervisor. Quorums of later versions are skipped.
+    pub(in crate::store) fn demands(rows: Vec<(String, String)>) -> WriteDemands {
+        let mut demands = WriteDemands::default();
+        for (supervisor, quorums) in rows {
+            let mut quorums = quorums.split(' ').flat_map(str::parse);
+            if supervisor.is_empty() {
+                demands.setting = quorums.next();
+            } else if let Ok(name) = supervisor.parse() {
+                demands.routers.insert(name, quorums.collect());
+            }
+        }
+        demands
+    }
 
     /// Id, actor, supervisor, request, reason, age, result.
     #[derive(Deserialize)]

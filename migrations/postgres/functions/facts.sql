@@ -85,6 +85,7 @@ CREATE OR REPLACE TRIGGER quorate_replicas_deleted AFTER DELETE ON storage_repos
 CREATE OR REPLACE FUNCTION quorate_assignments_moved() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     moved jsonb;
+    ids bigint[];
 BEGIN
     IF TG_OP = 'INSERT' THEN
         moved := (SELECT jsonb_agg(DISTINCT jsonb_build_array(virtual_storage, relative_path, repository_id)) FROM new_rows);
@@ -95,7 +96,10 @@ BEGIN
                   FROM (SELECT * FROM new_rows UNION ALL SELECT * FROM old_rows) rows);
     END IF;
     IF moved IS NOT NULL THEN
-        PERFORM quorate_raise_facts(ARRAY(SELECT DISTINCT (m ->> 2)::bigint FROM jsonb_array_elements(moved) AS m));
+        ids := ARRAY(SELECT DISTINCT (m ->> 2)::bigint FROM jsonb_array_elements(moved) AS m);
+        PERFORM quorate_raise_facts(ids);
+        -- An import records its repositories itself.
+        PERFORM quorate_repositories_changed(ids) WHERE current_setting('quorate.quiet', true) IS DISTINCT FROM 'on';
         PERFORM quorate_announce_each('replicas', moved);
     END IF;
     RETURN NULL;

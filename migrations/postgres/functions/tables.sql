@@ -20,3 +20,4 @@ COMMENT ON TABLE cluster_events IS 'Verdicts about nodes and pauses of automatic
 COMMENT ON TABLE later_migrations IS 'Migrations that are hidden from supervisors of the first release.';
 COMMENT ON SEQUENCE primary_epochs IS 'The lower part of epochs.';
 COMMENT ON SEQUENCE incarnations IS 'Numbers of registrations of supervisors.';
+COMMENT ON TABLE write_demands IS 'The write quorums that reports assume: those of routers, and the setting for a cluster without any.';

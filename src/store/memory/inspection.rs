@@ -3,12 +3,30 @@
 use super::MemoryStore;
 use crate::rules::{
     election::StorageAttributes,
-    ids::{NodeId, Voter},
-    inspection::{ChangeGroup, ChangeSummary, Placement, merge_groups},
+    ids::{NodeId, RepositoryId, Voter},
+    inspection::{ChangeGroup, ChangeSummary, Placement, RepositoryGroup, RepositoryState, merge_groups},
     time::{Age, micros},
 };
-use crate::store::{Answer, ClusterDetails, InspectionStore, StoreOp, SupervisorDetails, inspection::CHANGES_MAX};
-use std::{collections::BTreeMap, time::Duration};
+use crate::store::{
+    Answer, ClusterDetails, InspectionStore, StoreOp, SupervisorDetails, commit_rules::Repository,
+    inspection::CHANGES_MAX,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    time::Duration,
+};
+
+fn groups<'a>(rows: impl Iterator<Item = (&'a RepositoryId, &'a Repository)>) -> Vec<RepositoryGroup> {
+    let mut groups = BTreeMap::<RepositoryState, Vec<RepositoryId>>::new();
+    for (id, row) in rows {
+        let up_to_date = &row.up_to_date() - &row.marked;
+        let others = row.replicas.keys().filter(|storage| !up_to_date.contains(*storage)).cloned().collect();
+        let state = RepositoryState::new(row.virtual_storage.clone(), row.primary.clone(), up_to_date, others);
+        groups.entry(state.with_assignments(row.assignments.clone(), row.marked.clone())).or_default().push(*id);
+    }
+    groups.into_iter().map(|(state, ids)| RepositoryGroup::new(state, ids)).collect()
+}
 
 impl InspectionStore for MemoryStore {
     fn vote_reasons_write<'a>(&'a self, voter: &'a Voter, reasons: &'a BTreeMap<NodeId, String>) -> Answer<'a, bool> {
@@ -63,6 +81,19 @@ impl InspectionStore for MemoryStore {
                 *repositories = repositories.saturating_add(1);
             }
             counted.into_iter().map(|(group, repositories)| Placement { repositories, ..group }).collect()
+        })
+    }
+
+    fn repository_groups<'a>(&'a self, of: &'a BTreeSet<RepositoryId>) -> Answer<'a, Vec<RepositoryGroup>> {
+        self.call(StoreOp::RepositoryStates, move |state| {
+            groups(of.iter().filter_map(|id| state.repositories.get_key_value(id)))
+        })
+    }
+
+    fn repository_groups_after(&self, after: Option<RepositoryId>, limit: u32) -> Answer<'_, Vec<RepositoryGroup>> {
+        self.call(StoreOp::RepositoryStates, move |state| {
+            let next = state.repositories.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+            groups(next.take(usize::try_from(limit).unwrap_or(usize::MAX)))
         })
     }
 

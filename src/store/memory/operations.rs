@@ -2,15 +2,17 @@
 
 use super::{MemoryStore, state::State};
 use crate::rules::{
-    ids::NodeId,
+    ids::{NodeId, SupervisorName},
+    inspection::{DEMAND_TTL, WriteDemands},
     labels::{ClusterLabels, LabelChange},
+    quorum::WriteQuorum,
     time::{Age, DatabaseTime, micros},
 };
 use crate::store::{
     Answer, Change, ChangeKind, ClusterEvent, EventKind, EventPage, FailoverPause, Maintenance, NewOperation,
     Operation, OperationSearch, OperationStore, Scope, StoreOp,
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 impl State {
     fn left(&self, until: i64) -> Duration {
@@ -110,6 +112,34 @@ impl OperationStore for MemoryStore {
 
     fn label_set<'a>(&'a self, change: &'a LabelChange) -> Answer<'a, ()> {
         self.call(StoreOp::Labels, move |state| state.labels.apply(change))
+    }
+
+    fn write_demands(&self) -> Answer<'_, WriteDemands> {
+        self.call(StoreOp::WriteDemands, |state| {
+            let valid = state.router_demands.iter().filter(|(_, (until, _))| *until > state.now);
+            let routers = valid.map(|(name, (_, quorums))| (name.clone(), quorums.clone())).collect();
+            WriteDemands { routers, setting: state.write_quorum }
+        })
+    }
+
+    fn write_demand_set<'a>(
+        &'a self,
+        by: Option<&'a SupervisorName>,
+        quorums: &'a BTreeSet<WriteQuorum>,
+    ) -> Answer<'a, bool> {
+        self.call(StoreOp::WriteDemands, move |state| {
+            let now = state.now;
+            state.router_demands.retain(|_, (until, _)| *until > now);
+            match by {
+                Some(name) => {
+                    state
+                        .router_demands
+                        .insert(name.clone(), (now.saturating_add(micros(DEMAND_TTL)), quorums.clone()));
+                }
+                None => state.write_quorum = quorums.first().copied(),
+            }
+            true
+        })
     }
 
     fn verdict_record<'a>(&'a self, node: &'a NodeId, is_healthy: bool) -> Answer<'a, bool> {

@@ -14,6 +14,7 @@ use crate::rules::{
         VirtualStorage, Voter,
     },
     labels::ClusterLabels,
+    quorum::WriteQuorum,
     settings::{Profile, Settings},
     time::{Age, DatabaseTime},
 };
@@ -59,6 +60,9 @@ pub(super) struct State {
     pub(super) feed: Feed,
     pub(super) operations: Vec<store::Operation>,
     pub(super) labels: ClusterLabels,
+    /// The write quorums of each supervisor's routers, and when they expire.
+    pub(super) router_demands: BTreeMap<SupervisorName, (i64, BTreeSet<WriteQuorum>)>,
+    pub(super) write_quorum: Option<WriteQuorum>,
     /// Each with the time at which it was recorded.
     pub(super) events: Vec<(i64, store::EventKind)>,
     /// The last pause of automatic failover, and when it ends.
@@ -224,6 +228,8 @@ impl State {
             feed: Feed::default(),
             operations: Vec::new(),
             labels: ClusterLabels::default(),
+            router_demands: BTreeMap::new(),
+            write_quorum: None,
             events: Vec::new(),
             pause: None,
             touched_repositories: BTreeSet::new(),

@@ -53,7 +53,8 @@ SELECT json_build_array(position::text, json_build_object('everything', everythi
         SELECT unnest(ids) AS id FROM changed UNION ALL SELECT repository_id FROM moved) AS each_one) END))::text AS document
 FROM answer";
 
-/// Groups repositories. `$replicas` narrows the replicas that are read, `$condition` the repositories.
+/// Groups the repositories whose `repository_id` meets a condition. `$replicas` narrows the replicas that are read. Each assignment has
+/// a repository; the join is `FULL` only because that rules out a nested loop, which is quadratic without statistics.
 macro_rules! groups {
     ($condition:literal, $replicas:literal) => {
         concat!(
@@ -65,31 +66,37 @@ WITH marked AS MATERIALIZED (
       AND job ->> 'repository_id' IS NOT NULL AND job ->> 'target_node_storage' IS NOT NULL
 ), each_one AS (
     SELECT r.repository_id, r.virtual_storage, r.\"primary\",
-        string_agg(s.storage, chr(31) ORDER BY s.storage) FILTER (WHERE s.fits) AS up_to_date,
-        string_agg(s.storage, chr(31) ORDER BY s.storage) FILTER (WHERE NOT s.fits) AS others
+        string_agg(s.storage, chr(31) ORDER BY s.storage) FILTER (WHERE s.is_current AND NOT s.is_marked) AS up_to_date,
+        string_agg(s.storage, chr(31) ORDER BY s.storage) FILTER (WHERE NOT s.is_current OR s.is_marked) AS others,
+        string_agg(s.storage, chr(31)) FILTER (WHERE s.is_marked) AS marked
     FROM repositories r LEFT JOIN LATERAL (
-        SELECT storage, generation IS NOT DISTINCT FROM r.generation
-            AND (repository_id, storage::text) NOT IN (SELECT repository_id, storage FROM marked) AS fits
+        SELECT storage, generation IS NOT DISTINCT FROM r.generation AS is_current,
+            (repository_id, storage::text) IN (SELECT repository_id, storage FROM marked) AS is_marked
         FROM storage_repositories WHERE repository_id = r.repository_id",
             $replicas,
             ") s ON true
-    WHERE ",
+    WHERE r.repository_id ",
             $condition,
             " GROUP BY r.repository_id
+), assignments AS (
+    SELECT repository_id, string_agg(storage, chr(31) ORDER BY storage) AS assigned
+    FROM repository_assignments r WHERE r.repository_id ",
+            $condition,
+            " GROUP BY repository_id
 )
-SELECT coalesce(json_agg(json_build_array(virtual_storage, \"primary\", up_to_date, others, ids)), '[]')::text AS document
-FROM (SELECT virtual_storage, \"primary\", up_to_date, others, json_agg(repository_id) AS ids FROM each_one
-      GROUP BY virtual_storage, \"primary\", up_to_date, others) AS grouped"
+SELECT coalesce(json_agg(json_build_array(virtual_storage, \"primary\", up_to_date, others, marked, assigned, ids)), '[]')::text
+    AS document
+FROM (SELECT virtual_storage, \"primary\", up_to_date, others, marked, assigned, json_agg(repository_id) AS ids
+      FROM each_one FULL JOIN assignments USING (repository_id)
+      GROUP BY virtual_storage, \"primary\", up_to_date, others, marked, assigned) AS grouped"
         )
     };
 }
 
-const GROUPS: &str =
-    groups!("r.repository_id = ANY (ARRAY(SELECT json_array_elements_text($1::json)::bigint))", " OFFSET 0");
+const GROUPS: &str = groups!("= ANY (ARRAY(SELECT json_array_elements_text($1::json)::bigint))", " OFFSET 0");
 
-/// The bounds let the server read both tables in order of id, which takes half as long as one lookup for each repository.
-const GROUPS_AFTER: &str =
-    groups!("r.repository_id > $1 AND r.repository_id <= $2", " AND repository_id > $1 AND repository_id <= $2");
+/// The bounds let the server read the tables in order of id, which takes half as long as one lookup for each repository.
+const GROUPS_AFTER: &str = groups!("> $1 AND r.repository_id <= $2", " AND repository_id > $1 AND repository_id <= $2");
 
 /// The id at the end of a page.
 const END: &str = "\

@@ -301,6 +301,7 @@ impl PostgresStore {
             | StoreOp::AdmitFirstRelease
             | StoreOp::PraefectRestore
             | StoreOp::Labels
+            | StoreOp::WriteDemands
             | StoreOp::Events
             | StoreOp::RepositoriesAdd
             | StoreOp::RepositoryStates

@@ -2,19 +2,21 @@
 
 use super::{PostgresStore, migrations};
 use crate::rules::{
-    ids::{NodeId, VirtualStorage},
+    ids::{NodeId, SupervisorName, VirtualStorage},
+    inspection::{DEMAND_TTL, WriteDemands},
     labels::{ClusterLabels, LabelChange},
+    quorum::WriteQuorum,
 };
 use crate::store::{
     AddedRepository, Answer, ClusterEvent, EventPage, FailoverPause, Maintenance, NewOperation, NewRepository,
     Operation, OperationSearch, OperationStore, Outcome, StoreOp,
     events::{EventsDoc, label, labels, subject},
-    operations::{FIRST_RELEASE, MaintenanceDoc, OperationRow},
+    operations::{FIRST_RELEASE, MaintenanceDoc, OperationRow, demands, quorums_text},
     replication::millis,
     rows,
     statement::Statement,
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Returns a row only if the operation is new.
 const BEGIN: &str = "\
@@ -70,6 +72,19 @@ SELECT count(*)::text AS document FROM given";
 const NO_LABEL: &str = "\
 WITH gone AS (DELETE FROM cluster_labels WHERE label = $1 AND virtual_storage = $2 AND storage = $3 RETURNING label)
 SELECT count(*)::text AS document FROM gone";
+
+const DEMANDS: &str = "\
+SELECT coalesce(json_agg(json_build_array(supervisor, quorums)), '[]')::text AS document FROM write_demands
+WHERE supervisor = '' OR at > clock_timestamp() - $1 * interval '1 millisecond'";
+const DEMAND: &str = "\
+WITH expired AS (
+    DELETE FROM write_demands WHERE supervisor IN (
+        SELECT supervisor FROM write_demands WHERE supervisor NOT IN ('', $1)
+        AND at <= clock_timestamp() - $3 * interval '1 millisecond' FOR UPDATE SKIP LOCKED)
+), given AS (
+    INSERT INTO write_demands (supervisor, quorums) VALUES ($1, $2)
+    ON CONFLICT (supervisor) DO UPDATE SET quorums = excluded.quorums, at = excluded.at RETURNING supervisor)
+SELECT count(*)::text AS document FROM given";
 
 macro_rules! events {
     ($page:literal, $last:literal) => {
@@ -207,6 +222,20 @@ impl OperationStore for PostgresStore {
         let set = Statement::new(sql).text(label).text(node.0).text(node.1);
         let set = value.into_iter().fold(set, Statement::text);
         Box::pin(async move { self.ask(StoreOp::Labels, set).await.map(drop) })
+    }
+
+    fn write_demands(&self) -> Answer<'_, WriteDemands> {
+        let read = Statement::new(DEMANDS).bigint(millis(DEMAND_TTL));
+        Box::pin(async { Ok(demands(self.document(StoreOp::WriteDemands, read).await?)) })
+    }
+
+    fn write_demand_set<'a>(
+        &'a self,
+        by: Option<&'a SupervisorName>,
+        quorums: &'a BTreeSet<WriteQuorum>,
+    ) -> Answer<'a, bool> {
+        let set = Statement::new(DEMAND).text(by.map_or("", SupervisorName::as_str)).text(quorums_text(quorums));
+        Box::pin(async { self.ask(StoreOp::WriteDemands, set.bigint(millis(DEMAND_TTL))).await.map(|_| true) })
     }
 
     fn verdict_record<'a>(&'a self, node: &'a NodeId, is_healthy: bool) -> Answer<'a, bool> {

@@ -47,6 +47,7 @@ fn is_repeatable(op: StoreOp) -> bool {
         | StoreOp::ReplicationsCount
         | StoreOp::Operations
         | StoreOp::Labels
+        | StoreOp::WriteDemands
         | StoreOp::Events
         // Repositories that the first call has created are known to the second.
         | StoreOp::RepositoriesAdd

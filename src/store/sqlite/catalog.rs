@@ -58,11 +58,14 @@ macro_rules! groups {
             "AND (repository_id, storage) NOT IN (SELECT repository_id, storage FROM marked) ORDER BY storage)) AS up_to_date, ",
             "(SELECT group_concat(storage, char(31)) FROM (SELECT storage FROM storage_repositories ",
             "WHERE repository_id = c.repository_id AND (generation IS NOT c.generation ",
-            "OR (repository_id, storage) IN (SELECT repository_id, storage FROM marked)) ORDER BY storage)) AS others ",
-            "FROM chosen AS c) ",
+            "OR (repository_id, storage) IN (SELECT repository_id, storage FROM marked)) ORDER BY storage)) AS others, ",
+            "CASE WHEN c.repository_id IN (SELECT repository_id FROM marked) THEN (SELECT group_concat(storage, char(31)) ",
+            "FROM marked WHERE repository_id = c.repository_id) END AS marks, ",
+            "(SELECT group_concat(storage, char(31)) FROM (SELECT storage FROM repository_assignments ",
+            "WHERE repository_id = c.repository_id ORDER BY storage)) AS assigned FROM chosen AS c) ",
             "SELECT json_group_array(json(document)) AS document FROM (SELECT json_array(virtual_storage, \"primary\", up_to_date, ",
-            "others, json(json_group_array(repository_id))) AS document FROM each_one ",
-            "GROUP BY virtual_storage, \"primary\", up_to_date, others)"
+            "others, marks, assigned, json(json_group_array(repository_id))) AS document FROM each_one ",
+            "GROUP BY virtual_storage, \"primary\", up_to_date, others, marks, assigned)"
         )
     };
 }

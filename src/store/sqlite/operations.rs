@@ -7,18 +7,20 @@ use super::{
 };
 use crate::{
     rules::{
-        ids::{NodeId, VirtualStorage},
+        ids::{NodeId, SupervisorName, VirtualStorage},
+        inspection::{DEMAND_TTL, WriteDemands},
         labels::{ClusterLabels, LabelChange},
+        quorum::WriteQuorum,
     },
     store::{
         AddedRepository, Answer, ClusterEvent, EventPage, FailoverPause, Maintenance, NewOperation, NewRepository,
         Operation, OperationSearch, OperationStore, Outcome, StorageChange, StoreOp,
         events::{EventsDoc, label, labels, subject},
-        operations::{FIRST_RELEASE, MaintenanceDoc, OperationRow},
+        operations::{FIRST_RELEASE, MaintenanceDoc, OperationRow, demands, quorums_text},
         replication::millis,
     },
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 macro_rules! operation {
     () => {
@@ -208,6 +210,32 @@ impl OperationStore for SqliteStore {
             }
         };
         self.write(StoreOp::Labels, move |connection| execute(connection, set).map(drop))
+    }
+
+    fn write_demands(&self) -> Answer<'_, WriteDemands> {
+        let read = concat!(
+            "SELECT json_group_array(json_array(supervisor, quorums)) AS document FROM write_demands ",
+            "WHERE supervisor = '' OR at > ",
+            now!(),
+            " - ?1"
+        );
+        let (op, read) = (StoreOp::WriteDemands, Statement::new(read).bigint(millis(DEMAND_TTL)));
+        self.read(op, move |connection| Ok(demands(document(connection, op, read)?)))
+    }
+
+    fn write_demand_set<'a>(
+        &'a self,
+        by: Option<&'a SupervisorName>,
+        quorums: &'a BTreeSet<WriteQuorum>,
+    ) -> Answer<'a, bool> {
+        let expired = concat!("DELETE FROM write_demands WHERE supervisor <> '' AND at <= ", now!(), " - ?1");
+        let set =
+            concat!("INSERT OR REPLACE INTO write_demands (supervisor, quorums, at) VALUES (?1, ?2, ", now!(), ")");
+        let set = Statement::new(set).text(by.map_or("", SupervisorName::as_str)).text(quorums_text(quorums));
+        self.write(StoreOp::WriteDemands, move |connection| {
+            execute(connection, Statement::new(expired).bigint(millis(DEMAND_TTL)))?;
+            execute(connection, set).map(|_| true)
+        })
     }
 
     fn verdict_record<'a>(&'a self, node: &'a NodeId, is_healthy: bool) -> Answer<'a, bool> {

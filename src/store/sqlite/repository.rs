@@ -135,7 +135,7 @@ pub(super) fn save(
     }
     save_marks(connection, id, before, after)?;
     let (current, was_current) = (after.up_to_date(), before.up_to_date());
-    if renamed || assigned || current != was_current {
+    if renamed || assigned || current != was_current || !before.replicas.keys().eq(after.replicas.keys()) {
         notify_repository(connection, Notice::Replicas, id)?;
     }
     let primary_lags =

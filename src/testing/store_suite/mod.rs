@@ -14,6 +14,8 @@
 
 // The single tests. Each is public for programs that run it alone.
 #[doc(hidden)]
+pub mod access;
+#[doc(hidden)]
 pub mod assignments;
 #[doc(hidden)]
 pub mod authoritative;
@@ -79,7 +81,7 @@ pub use foreign::Foreign;
 
 use crate::store::Store;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Time limit for one test, so that a hanging one does not block the others.
 const STORY_DEADLINE: Duration = Duration::from_secs(120);
@@ -190,6 +192,7 @@ stories! {
         a_limited_drain_ends_by_itself, names_of_cluster_and_zones_are_kept, each_verdict_is_recorded_once,
         records_of_repositories_hide_no_operation;
     catalog: an_index_follows_each_change, repositories_are_found_by_path, many_repositories_are_added_at_once;
+    access: demands_of_routers_outlast_their_supervisors, states_follow_assignments_marks_and_outdated_replicas;
 }
 
 /// Runs all tests. `make` returns a store on an empty database for each.
@@ -203,7 +206,8 @@ pub async fn run_all(make: &impl Fn() -> BoxFuture<'static, Arc<dyn Store>>) {
 /// [`epoch_log_store`](crate::store::HealthStore::epoch_log_store), of `inspection` without an
 /// [`inspection_store`](crate::store::HealthStore::inspection_store), of `operations` without an
 /// [`operation_store`](crate::store::HealthStore::operation_store), of `catalog` without
-/// [`repositories_changed`](crate::store::InspectionStore::repositories_changed), of `replication` and `replication_claims` without a
+/// [`repositories_changed`](crate::store::InspectionStore::repositories_changed), of `access` without
+/// [`write_demand_set`](crate::store::OperationStore::write_demand_set), of `replication` and `replication_claims` without a
 /// [`replication_store`](crate::store::RepositoryStore::replication_store), and those of
 /// [`primary_changes`](crate::store::ElectionStore::primary_changes),
 /// [`repositories_page`](crate::store::RepositoryStore::repositories_page) and
@@ -214,6 +218,12 @@ pub async fn run(story: &Story, store: Arc<dyn Store>) {
         Some("copies") => matches!(store.writes_acknowledge(&[]).await, Ok(None)),
         Some("inspection") => store.inspection_store().is_none(),
         Some("operations") => store.operation_store().is_none(),
+        Some("access") => match store.operation_store().filter(|_| store.inspection_store().is_some()) {
+            Some(operations) => {
+                matches!(operations.write_demand_set(None, &BTreeSet::new()).await, Ok(false))
+            }
+            None => true,
+        },
         Some("epoch_logs") => store.epoch_log_store().is_none(),
         Some("catalog") => match store.inspection_store() {
             Some(inspection) => matches!(inspection.repositories_changed(None).await, Ok(None)),

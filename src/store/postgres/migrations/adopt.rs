@@ -33,7 +33,7 @@ CREATE TRIGGER notify_on_delete AFTER DELETE ON storage_repositories
     FOR EACH STATEMENT EXECUTE FUNCTION notify_on_change();";
 
 /// Tables and sequences that later migrations add and Praefect does not have.
-pub(super) const OURS: [&str; 20] = [
+pub(super) const OURS: [&str; 21] = [
     "changes",
     "cluster_events",
     "cluster_labels",
@@ -54,6 +54,7 @@ pub(super) const OURS: [&str; 20] = [
     "storages",
     "supervisors",
     "vote_reasons",
+    "write_demands",
 ];
 
 /// Which of the names `$2` are taken in schema `$1`, by a relation of any kind.

@@ -1,0 +1,8 @@
+-- The write quorums that reports assume. No foreign key: the demand of a router outlasts a restart of its supervisor.
+CREATE TABLE write_demands (
+    -- Empty: the operator's setting, which does not expire.
+    supervisor TEXT PRIMARY KEY NOT NULL,
+    -- `majority` or a number of copies; several are separated by spaces.
+    quorums TEXT NOT NULL,
+    at INTEGER NOT NULL
+) STRICT;
