@@ -99,7 +99,7 @@ pub use crate::{
     manager::{ConsistentStorages, Manager, PrimaryChanges, PrimaryEvent, RepositoryList, RoutedPrimary, Shard},
     supervisor::{
         CachedStorages, ClusterStatus, HealthClients, HealthMonitorHandle, MovedPrimaries, NodeVote, Ports, Supervisor,
-        SupervisorStatus, Written, open_store,
+        SupervisorStatus, Written, open_store, read_repository_states,
     },
 };
 

@@ -1,10 +1,16 @@
-//! Records the quorum's verdicts about nodes for the history, and reads the names of the cluster and its zones.
+//! Records what reports need: the quorum's verdicts about nodes, and the write quorum of this supervisor's routers. Reads the names of
+//! the cluster and its zones.
 //!
 //! Every supervisor records each verdict, and the store keeps the first record. So none is missing when a supervisor dies.
 
 use super::shared_state::SharedState;
 use crate::{
-    rules::{backoff::Backoff, health::Verdict, health::consensus::Consensus, ids::NodeId},
+    rules::{
+        backoff::Backoff,
+        health::Verdict,
+        health::consensus::Consensus,
+        ids::{NodeId, Voter},
+    },
     store::{ClusterEvent, EventKind, HealthStore, OperationStore, StoreError, StoreErrorKind, StoreOp},
 };
 use actix::prelude::*;
@@ -23,6 +29,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 const WAITING_MAX: usize = 20_000;
 /// Interval between two reads of the names. This supervisor's own changes apply at once.
 const NAMES: Duration = Duration::from_secs(10);
+/// Interval between two renewals of the routers' demand, far below its [TTL](crate::rules::inspection::DEMAND_TTL).
+const RENEWAL: Duration = Duration::from_secs(60);
 /// Time for which the store keeps events.
 const KEPT: Duration = Duration::from_secs(30 * 86_400);
 
@@ -42,7 +50,8 @@ debug_fields!(Journal { limit });
 impl Actor for Journal {
     type Context = Context<Self>;
     fn started(&mut self, ctx: &mut Context<Self>) {
-        let (verdicts, names) = (self.clone(), self.clone());
+        let (verdicts, names, demands) = (self.clone(), self.clone(), self.clone());
+        ctx.spawn(async move { demands.record_demands().await }.into_actor(self));
         ctx.spawn(async move { verdicts.record_verdicts().await }.into_actor(self));
         ctx.spawn(async move { names.read_names().await }.into_actor(self));
     }
@@ -114,6 +123,29 @@ impl Journal {
                         retry.reset();
                     }
                 }
+            }
+        }
+    }
+
+    /// A new registration may follow the restore of a backup, which lacks the demand.
+    async fn record_demands(&self) {
+        let Some(store) = self.store.operation_store() else { return };
+        let (mut demands, mut voter) = (self.shared.demands.subscribe(), self.shared.voter.subscribe());
+        let mut retry = RETRY;
+        loop {
+            let (quorums, name) = (demands.borrow_and_update().clone(), voter.borrow_and_update().clone());
+            let mut pause = RENEWAL;
+            if let Some(Voter { name, .. }) = name.filter(|_| !quorums.is_empty()) {
+                match self.within(store.write_demand_set(Some(&name), &quorums)).await {
+                    Ok(_) => retry.reset(),
+                    Err(_) => pause = retry.pause(),
+                }
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = demands.changed() => {}
+                Ok(()) = voter.changed() => {}
+                () = sleep(pause) => {}
             }
         }
     }

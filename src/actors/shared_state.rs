@@ -20,6 +20,7 @@ use crate::{
         },
         ids::{Incarnation, NodeId, ProcessToken, Voter},
         labels::ClusterLabels,
+        quorum::WriteQuorum,
     },
     store::HealthSnapshot,
     transport::EpochLogs,
@@ -134,6 +135,8 @@ pub struct SharedState {
     pub(crate) is_starting: watch::Sender<bool>,
     /// The names of the cluster and its zones, as last read.
     pub labels: watch::Sender<ClusterLabels>,
+    /// The write quorums that the routers of this supervisor demand.
+    pub(crate) demands: watch::Sender<BTreeSet<WriteQuorum>>,
     /// Notified when this process starts a new era.
     pub(crate) repaired: Notify,
     /// The last health facts, so that the next read only needs the changes.
@@ -168,6 +171,7 @@ impl SharedState {
             unprobed: watch::Sender::default(),
             is_starting: watch::Sender::new(false),
             labels: watch::Sender::default(),
+            demands: watch::Sender::default(),
             repaired: Notify::new(),
             health: watch::Sender::new(None),
             last_incarnation: watch::Sender::new(None),

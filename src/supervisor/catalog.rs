@@ -2,12 +2,13 @@
 
 use super::{Supervisor, repositories::random};
 use crate::{
+    config::Config,
     error::Error,
     rules::{
         election::assignment,
         health::Verdict,
         ids::{NodeId, RepositoryId, VirtualStorage},
-        inspection::{Placement, RepositoryIndex, RepositoryState},
+        inspection::{Placement, RepositoryIndex, RepositoryState, StateCount},
     },
     store::{
         AddedRepository, COUNT_LIMIT, ChangedRepositories, FeedPosition, InspectionStore, ListedRepository,
@@ -51,19 +52,43 @@ impl Catalog {
         } else {
             // Changes during the read are found by the next one, because the position is from before.
             *position = None;
-            let mut index = RepositoryIndex::default();
-            loop {
-                let groups = store.repository_groups_after(index.last(), PAGE).await?;
-                if groups.is_empty() {
-                    break;
-                }
-                index.update([], groups);
-            }
-            self.index.send_replace(index);
+            self.index.send_replace(read_all(store).await?);
         }
         *position = Some(next);
         Ok(true)
     }
+}
+
+async fn read_all(store: &dyn InspectionStore) -> Result<RepositoryIndex, StoreError> {
+    let mut index = RepositoryIndex::default();
+    loop {
+        let groups = store.repository_groups_after(index.last(), PAGE).await?;
+        if groups.is_empty() {
+            return Ok(index);
+        }
+        index.update([], groups);
+    }
+}
+
+/// Reads the states of all repositories from a database, without a supervisor. `config` has the nodes.
+pub async fn read_repository_states(
+    store: &dyn InspectionStore,
+    config: &Config,
+) -> Result<Vec<StateCount>, StoreError> {
+    let index = read_all(store).await?;
+    if index.last().is_some() {
+        return Ok(index.states());
+    }
+    // A store of an earlier version may only know placements.
+    let mut configured = BTreeMap::<_, BTreeSet<_>>::new();
+    for (node, _) in config.nodes() {
+        configured.entry(node.virtual_storage).or_default().insert(node.storage);
+    }
+    let state = |placement: Placement| {
+        let storages = configured.entry(placement.virtual_storage.clone()).or_default();
+        RepositoryState::like(placement, storages)
+    };
+    Ok(store.placements().await?.into_iter().map(state).collect())
 }
 
 /// Counts as [`CensusStore::repositories_count`](crate::store::CensusStore::repositories_count) does.
@@ -100,6 +125,37 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub(super) async fn indexed_placements(&self) -> Result<Option<Vec<Placement>>, Error> {
         let is_indexed = self.refresh_catalog().await?;
         Ok(is_indexed.then(|| self.inner.catalog.index.borrow().placements()))
+    }
+
+    /// Returns the states of all repositories, each with the number of repositories in it, for
+    /// [`Conditions`](crate::rules::inspection::Conditions). The first call reads every repository, which takes some seconds for a
+    /// million; later ones read only those that have changed, if the store can tell them.
+    pub async fn repository_states(&self) -> Result<Vec<StateCount>, Error> {
+        if self.refresh_catalog().await? {
+            return Ok(self.inner.catalog.index.borrow().states());
+        }
+        let (store, config) = (self.inspection()?, self.config());
+        let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
+        let read = async {
+            // One read of all repositories at a time.
+            let _reading = self.inner.catalog.position.lock().await;
+            read_repository_states(store, &config).await
+        };
+        Ok(timeout(limit, read).await.map_err(|_| Error::Timeout(limit))??)
+    }
+
+    /// Returns the current states of these repositories, without those that do not exist. Empty if the store does not know states.
+    pub async fn repository_states_of(
+        &self,
+        ids: &BTreeSet<RepositoryId>,
+    ) -> Result<BTreeMap<RepositoryId, RepositoryState>, Error> {
+        let mut states = BTreeMap::new();
+        if let Some(store) = self.inner.store.inspection_store().filter(|_| !ids.is_empty()) {
+            for group in self.within(store.repository_groups(ids)).await? {
+                states.extend(group.repositories.into_iter().map(|id| (id, group.state.clone())));
+            }
+        }
+        Ok(states)
     }
 
     /// Counts all repositories by primary.

@@ -7,7 +7,7 @@ use crate::{
         election::StorageAttributes,
         health::consensus::{Opinion, recorded_opinion},
         ids::{NodeId, SupervisorName},
-        inspection::{ChangeSummary, Placement},
+        inspection::{ChangeSummary, Placement, WriteDemands},
     },
     store::{COUNT_LIMIT, InspectionStore, Maintenance, Store, StoreError, SupervisorDetails, VacuumBlocker},
 };
@@ -26,6 +26,8 @@ pub struct ClusterStatus {
     pub storages: BTreeMap<NodeId, StorageAttributes>,
     /// The pause of automatic failover, and the drains that end by themselves.
     pub maintenance: Maintenance,
+    /// The write quorums that reports assume.
+    pub demands: WriteDemands,
 }
 
 /// One supervisor, as recorded in the database.
@@ -94,18 +96,19 @@ impl ClusterStatus {
             status.votes.insert(vote.node.clone(), NodeVote { opinion, reason });
         }
         let supervisors = supervisors.into_values().collect();
-        let maintenance = match store.operation_store() {
-            Some(operations) => operations.maintenance().await?,
-            None => Maintenance::default(),
+        let (maintenance, demands) = match store.operation_store() {
+            Some(operations) => (operations.maintenance().await?, operations.write_demands().await?),
+            None => Default::default(),
         };
-        Ok(Some(ClusterStatus { supervisors, storages: details.storages, maintenance }))
+        Ok(Some(ClusterStatus { supervisors, storages: details.storages, maintenance, demands }))
     }
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns all supervisors with their votes and reasons. Reads the database.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
-        let status = self.within(ClusterStatus::read(self.inner.store.as_ref())).await?.ok_or(UNSUPPORTED)?;
+        let mut status = self.within(ClusterStatus::read(self.inner.store.as_ref())).await?.ok_or(UNSUPPORTED)?;
+        self.add_own_demands(&mut status.demands);
         self.inner.meter.failover_pause(status.maintenance.pause.as_ref().map(|pause| pause.left));
         Ok(status)
     }
@@ -161,7 +164,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         self.within(self.inspection()?.vacuum_blocker(open_for)).await
     }
 
-    fn inspection(&self) -> Result<&dyn InspectionStore, Error> {
+    pub(super) fn inspection(&self) -> Result<&dyn InspectionStore, Error> {
         self.inner.store.inspection_store().ok_or(UNSUPPORTED)
     }
 }

@@ -208,7 +208,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         self.within(self.operation_store()?.operations(limit)).await
     }
 
-    fn operation_store(&self) -> Result<&dyn OperationStore, Error> {
+    pub(super) fn operation_store(&self) -> Result<&dyn OperationStore, Error> {
         self.inner.store.operation_store().ok_or(UNSUPPORTED)
     }
 }

@@ -5,6 +5,7 @@
 //! hundred times as much as a message on the same one. Several supervisors can run in one process.
 
 mod acknowledgement;
+mod availability;
 mod cached_storages;
 mod catalog;
 mod election;
@@ -31,6 +32,7 @@ mod write_groups;
 
 pub use acknowledgement::Written;
 pub use cached_storages::CachedStorages;
+pub use catalog::read_repository_states;
 pub use health::{HealthClients, HealthMonitorHandle};
 pub use inspection::{ClusterStatus, NodeVote, SupervisorStatus};
 pub use moves::MovedPrimaries;

@@ -195,6 +195,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let each_has_a_primary =
             self.inner.config.borrow().failover.election_strategy == ElectionStrategy::PerRepository;
         self.inner.meter.repositories(nodes, counts.as_deref().ok(), each_has_a_primary);
+        self.measure_access(counts.is_ok()).await;
         counts
     }
 

@@ -92,6 +92,22 @@ pub const UNAVAILABLE_REPOSITORIES: Metric = Metric {
     help: "Repositories without a replica that is healthy, up to date and not marked for deletion, as last \
            counted by `repositories_count`; absent if the count failed",
 };
+/// Repositories by access.
+pub const REPOSITORIES: Metric = Metric {
+    name: "quorate_repositories",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage", "access"],
+    help: "Repositories by what clients can do (writable, readable_only, unavailable), as last counted by \
+           `repositories_count`; absent if the count failed",
+};
+/// Repositories that lack copies.
+pub const UNDER_REPLICATED: Metric = Metric {
+    name: "quorate_repositories_under_replicated",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage"],
+    help: "Repositories with fewer up-to-date replicas on healthy nodes than they should have, as last counted by \
+           `repositories_count`; absent if the count failed",
+};
 /// Praefect's. As there, a lookup that bypasses the cache counts as a miss.
 pub const SYNCED_ACCESS: Metric = Metric {
     name: "gitaly_praefect_uptodate_storages_cache_access_total",
@@ -337,6 +353,8 @@ pub const ALL: &[&Metric] = &[
     &READ_DISTRIBUTION,
     &PRIMARIES,
     &UNAVAILABLE_REPOSITORIES,
+    &REPOSITORIES,
+    &UNDER_REPLICATED,
     &SYNCED_ACCESS,
     &LISTENER_RECONNECTS,
     &PROBES,

@@ -15,6 +15,7 @@ use crate::{
             recusal::RecusalReason,
         },
         ids::{NodeId, Storage, VirtualStorage},
+        inspection::AccessCounts,
     },
     store::{RepositoriesCount, StoreErrorKind, StoreOp},
     transport::LatencyRecorder,
@@ -300,6 +301,20 @@ impl Meter {
         for named in virtual_storages {
             update(&metrics::UNAVAILABLE_REPOSITORIES, &[named], unavailable.get(named).copied().unwrap_or(0));
         }
+    }
+
+    /// Updates the counts of repositories by access; without counts the old numbers are removed.
+    pub(crate) fn access(&self, virtual_storage: &VirtualStorage, counts: Option<&AccessCounts>) {
+        let Some(to) = self.recorder() else { return };
+        let update = |metric, labels: &[&str], number: fn(&AccessCounts) -> u64| match counts {
+            Some(counts) => to.set(metric, labels, number(counts) as f64),
+            None => to.forget(metric, labels),
+        };
+        let of = virtual_storage.as_str();
+        update(&metrics::REPOSITORIES, &[of, "writable"], |counts| counts.writable);
+        update(&metrics::REPOSITORIES, &[of, "readable_only"], |counts| counts.readable_only);
+        update(&metrics::REPOSITORIES, &[of, "unavailable"], |counts| counts.unavailable);
+        update(&metrics::UNDER_REPLICATED, &[of], |counts| counts.under_replicated);
     }
 
     /// Counts cache accesses of lookups of up-to-date storages.
