@@ -49,7 +49,8 @@ async fn read_from(store: &dyn Store, config: &Config) -> Result<Answer<FullOver
         name: "(none)".to_owned(),
         nodes: nodes.collect(),
         cluster: Some(fresh(cluster)),
-        placements: Some(fresh(inspection.placements().await?.into())),
+        settings: Some(settings.clone()),
+        states: Some(fresh(quorate::read_repository_states(inspection, config).await?.into())),
         changes: Some(fresh(inspection.recent_changes(DAY).await?)),
         operations: match store.operation_store() {
             Some(operations) => operations.operations_search(&OperationSearch::new(DAY, 100).without_records()).await?,

@@ -1,7 +1,7 @@
-//! Runs the election rule on a repository's facts, and says what it decides and why.
+//! Runs the election rule and the write quorum on a repository's facts, and says what they decide and why.
 
 use crate::{
-    model::{Explanation, PrimaryChange, Replica},
+    model::{Availability, Explanation, FullExplanation, PrimaryChange, Replica, RepositoryAccess, Verdict::Healthy},
     overview::verdict,
     words::{count, quoted},
 };
@@ -11,6 +11,7 @@ use quorate::{
         epoch::Generation,
         health::Verdict,
         ids::{Storage, Voter},
+        inspection::{Assessment, Conditions, Obstacle, ReplicaRole, RepositoryState},
     },
     store::{ElectionSnapshot, FailoverPause},
 };
@@ -23,10 +24,12 @@ pub(crate) fn explain(
     since: Option<PrimaryChange>,
     proposer: Option<&Voter>,
     pause: Option<&FailoverPause>,
-    is_configured: impl Fn(&Storage) -> bool,
-) -> Explanation {
+    conditions: &Conditions,
+) -> FullExplanation {
     let (facts, settings) = (&snapshot.facts, &snapshot.settings.settings);
     let (refused, known) = (refusals(facts, settings), verdicts(facts, settings));
+    let state = RepositoryState::of(facts);
+    let (found, roles) = (conditions.assess(&state), conditions.roles(&state));
     let behind = |generation: Generation| {
         let missing = facts.generation?.0.saturating_sub(generation.0);
         (generation.0 >= 0 && missing >= 0).then_some(missing)
@@ -40,16 +43,16 @@ pub(crate) fn explain(
                 storage: replica.storage.to_string(),
                 verdict: verdict(known.get(&replica.storage).copied().unwrap_or(Verdict::Undecided)),
                 behind,
-                refusal: refused.get(&replica.storage).map(|why| match why {
-                    Refusal::Unhealthy | Refusal::Undecided if !is_configured(&replica.storage) => REMOVED.to_owned(),
-                    why => refusal(*why, behind),
-                }),
+                refusal: match roles.get(&replica.storage) {
+                    Some(ReplicaRole::Removed) => Some(REMOVED.to_owned()),
+                    _ => refused.get(&replica.storage).map(|why| refusal(*why, behind)),
+                },
             }
         })
         .collect();
     replicas.sort_by_key(|replica| replica.refusal.is_some());
     let decision = proposer.map(|proposer| decide(facts, settings, proposer, 0));
-    let (writable, headline) = match (&decision, pause) {
+    let (has_primary, headline) = match (&decision, pause) {
         (Some(Decision::Elect(election)), Some(pause)) if !PLANNED.contains(&election.why.as_str()) => {
             let by = format!("{}: {}", pause.actor, pause.reason);
             (false, format!("No writes: {} could take over, but automatic failover is paused by {by}", election.to))
@@ -57,8 +60,23 @@ pub(crate) fn explain(
         (Some(decision), _) => headline(decision),
         (None, _) => (false, "This supervisor does not vote now, so it elects no primary.".to_owned()),
     };
-    let fixes = if writable { Vec::new() } else { fixes(facts, &replicas, pause.is_some()) };
-    Explanation {
+    let writable = has_primary && found.obstacle.is_none();
+    let mut availability = Availability::new(&found, &roles);
+    if !writable {
+        availability.access = availability.access.min(RepositoryAccess::ReadableOnly);
+    }
+    let mut fixes = match found.obstacle {
+        Some(Obstacle::NoCopy) => recoveries(facts, &replicas),
+        Some(Obstacle::NoFailover | Obstacle::NoCandidate) => takeovers(facts, &replicas, pause.is_some()),
+        _ => Vec::new(),
+    };
+    if found.is_under_replicated && found.copies > 0 {
+        fixes.extend(missing_copies(&state, &found, conditions, facts));
+    }
+    // The election knows best why there is no primary, unless a quorum is missing anyway.
+    let is_about_election = !has_primary && found.obstacle != Some(Obstacle::NoQuorum);
+    let headline = obstacle(&found, &state, conditions).filter(|_| !is_about_election).unwrap_or(headline);
+    let explanation = Explanation {
         headline,
         writable,
         virtual_storage: facts.virtual_storage.to_string(),
@@ -69,7 +87,41 @@ pub(crate) fn explain(
         since,
         replicas,
         fixes,
-    }
+    };
+    FullExplanation { explanation, availability: Some(availability) }
+}
+
+/// Why a repository cannot be written; `None`: it can.
+fn obstacle(found: &Assessment, state: &RepositoryState, conditions: &Conditions) -> Option<String> {
+    let why = match found.obstacle? {
+        Obstacle::NoQuorum => {
+            let (needed, lacking) = (found.needed, lacking(state, conditions));
+            let lacking = if lacking.is_empty() { String::new() } else { format!(" ({})", lacking.join(", ")) };
+            format!("the write quorum is {needed} copies, and it has {}{lacking}", found.copies)
+        }
+        Obstacle::NoCopy => "no healthy node has an up-to-date replica".to_owned(),
+        Obstacle::NoCandidate => "all replicas that could become primary have priority 0".to_owned(),
+        Obstacle::NoFailover => "it needs a new primary, and automatic failover is off".to_owned(),
+        Obstacle::PrimaryUndecided => "the supervisors have no verdict about its primary".to_owned(),
+        _ => "the database is an older backup".to_owned(),
+    };
+    Some(format!("No writes: {why}."))
+}
+
+/// Why storages contribute no copy, as in `g3 is down`.
+pub(crate) fn lacking(state: &RepositoryState, conditions: &Conditions) -> Vec<String> {
+    let why = |(storage, role): (Storage, ReplicaRole)| {
+        let why = match (role, conditions.verdict(&state.virtual_storage, &storage)) {
+            (ReplicaRole::Unassigned, _) | (ReplicaRole::UpToDate, Some(Verdict::Healthy)) => return None,
+            (_, None) => "is not configured",
+            (_, Some(Verdict::Unhealthy)) => "is down",
+            (_, Some(Verdict::Undecided)) => "has no verdict",
+            (ReplicaRole::Learner, _) => "is a learner",
+            _ => "is outdated",
+        };
+        Some(format!("{storage} {why}"))
+    };
+    conditions.roles(state).into_iter().filter_map(why).collect()
 }
 
 fn headline(decision: &Decision) -> (bool, String) {
@@ -106,19 +158,64 @@ fn refusal(why: Refusal, behind: Option<i64>) -> String {
     }
 }
 
-/// What would make the repository writable again, the harmless ways first.
-fn fixes(facts: &ElectionFacts, replicas: &[Replica], paused: bool) -> Vec<String> {
-    use crate::model::Verdict::Healthy;
-    let path = quoted(facts.relative_path.as_str());
-    if let Some(candidate) = replicas.iter().find(|replica| paused && replica.refusal.is_none()) {
-        let to = quoted(&candidate.storage);
-        return vec![
-            format!("quorate switchover {path} --to {to}"),
-            "Or for all repositories: quorate resume".to_owned(),
-        ];
+/// How a repository with an up-to-date replica on a healthy node gets a primary.
+fn takeovers(facts: &ElectionFacts, replicas: &[Replica], paused: bool) -> Vec<String> {
+    let Some(candidate) = replicas.iter().find(|replica| replica.refusal.is_none()) else {
+        let is_ready = |replica: &&Replica| replica.verdict == Healthy && replica.behind == Some(0);
+        let raise = |replica: &Replica| format!("quorate priority {} 100", quoted(&replica.storage));
+        return replicas.iter().find(is_ready).map(raise).into_iter().collect();
+    };
+    let switchover =
+        format!("quorate switchover {} --to {}", quoted(facts.relative_path.as_str()), quoted(&candidate.storage));
+    [switchover].into_iter().chain(paused.then(|| "Or for all repositories: quorate resume".to_owned())).collect()
+}
+
+/// How an under-replicated repository gets the copies that it lacks.
+fn missing_copies(
+    state: &RepositoryState,
+    found: &Assessment,
+    conditions: &Conditions,
+    facts: &ElectionFacts,
+) -> Vec<String> {
+    let (path, roles) = (quoted(facts.relative_path.as_str()), conditions.roles(state));
+    let is_host = |role: &&ReplicaRole| !matches!(role, ReplicaRole::Unassigned | ReplicaRole::Removed);
+    let lacks_hosts = roles.values().filter(is_host).count() < found.wanted as usize;
+    let fix = |(storage, role): (&Storage, &ReplicaRole)| {
+        let node = quoted(storage.as_str());
+        Some(match (role, conditions.verdict(&state.virtual_storage, storage)) {
+            (ReplicaRole::Unassigned, _) | (ReplicaRole::UpToDate, Some(Verdict::Healthy)) => return None,
+            (_, None) if !lacks_hosts => return None,
+            (_, None) if facts.assignments.is_empty() => format!(
+                "{storage} is not configured. Add a node, or do without it: quorate repo remove-replica {path} --node {node} --record-only"
+            ),
+            (_, None) if facts.assignments.contains(storage) => {
+                format!(
+                    "{storage} is assigned, but not configured. Replace it: quorate replication-factor {path} --copies N"
+                )
+            }
+            (_, None) => return None,
+            (_, Some(Verdict::Healthy)) => format!("{storage} waits for a copy: quorate repo outdated --node {node}"),
+            (_, Some(_)) => format!("Start {storage}."),
+        })
+    };
+    let mut fixes: Vec<String> = roles.iter().filter_map(fix).collect();
+    if fixes.is_empty() {
+        fixes.push(format!(
+            "It has fewer replicas than a write needs: quorate replication-factor {path} --copies {}",
+            found.needed
+        ));
     }
+    fixes
+}
+
+/// What would give the repository an up-to-date replica on a healthy node, the harmless ways first.
+fn recoveries(facts: &ElectionFacts, replicas: &[Replica]) -> Vec<String> {
+    let path = quoted(facts.relative_path.as_str());
     let is_current = |replica: &&Replica| replica.behind == Some(0);
-    let down = replicas.iter().filter(is_current).filter(|replica| replica.verdict != Healthy);
+    let down = replicas
+        .iter()
+        .filter(is_current)
+        .filter(|replica| replica.refusal.as_deref() == Some(REMOVED) || replica.verdict != Healthy);
     let start = |replica: &Replica| {
         let storage = &replica.storage;
         if replica.refusal.as_deref() == Some(REMOVED) {

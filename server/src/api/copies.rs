@@ -75,7 +75,7 @@ async fn search<C: Clone + Send + Sync + 'static>(
                 hosts => hosts?,
             };
             let outdated = outdated.into_iter().filter(|storage| hosts.contains(*storage));
-            page.replicas.extend(outdated.filter_map(|storage| replica(&listed, of, storage)));
+            page.replicas.extend(outdated.filter_map(|storage| replica(at, &listed, of, storage)));
         }
         if page.replicas.len() >= PAGE || began.elapsed() >= SEARCH {
             page.next = Some(listed.repository.0);
@@ -85,9 +85,15 @@ async fn search<C: Clone + Send + Sync + 'static>(
     Ok(page)
 }
 
-fn replica(listed: &ListedRepository, of: &VirtualStorage, storage: &Storage) -> Option<OutdatedReplica> {
+fn replica<C: Clone + Send + Sync + 'static>(
+    at: &Supervisor<C>,
+    listed: &ListedRepository,
+    of: &VirtualStorage,
+    storage: &Storage,
+) -> Option<OutdatedReplica> {
     let Generation(latest) = listed.generation?;
     let mut up_to_date: Vec<Storage> = listed.placement(of).up_to_date.into_iter().collect();
+    up_to_date.retain(|storage| at.node(&NodeId::new(of.clone(), storage.clone())).is_some());
     up_to_date.sort_by_key(|storage| listed.primary.as_ref() != Some(storage));
     let has = listed.replicas.get(storage).filter(|generation| generation.0 >= 0);
     Some(OutdatedReplica {
@@ -96,6 +102,7 @@ fn replica(listed: &ListedRepository, of: &VirtualStorage, storage: &Storage) ->
         node: storage.to_string(),
         generation: latest,
         epoch: listed.epoch.map(|epoch| epoch.to_string()),
+        learner: !listed.replicas.contains_key(storage),
         behind: has.map(|generation| latest.saturating_sub(generation.0)),
         up_to_date: up_to_date.iter().map(ToString::to_string).collect(),
     })

@@ -3,19 +3,22 @@
 use super::{Api, Refusal, target};
 use crate::{
     access::Role,
-    model::{Repository, RepositoryList, RepositoryPage, RepositoryState},
+    model::{Availability, FullPage, FullRepository, Repository, RepositoryAccess, RepositoryState, named},
+    operations::parsed,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use quorate::{
     Error, Supervisor,
     rules::{
-        ids::{NodeId, RelativePath, RepositoryId, Storage, VirtualStorage},
-        inspection::{self, Availability, availability},
+        health::Verdict,
+        ids::{RelativePath, RepositoryId, Storage, VirtualStorage},
+        inspection::{self, Assessment, Conditions, ReplicaRole},
+        quorum::Access,
     },
     store::{ListedRepository, RepositorySearch},
 };
 use serde::Deserialize;
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 use tokio::time::Instant;
 
 type Answered = Result<HttpResponse, Refusal>;
@@ -34,6 +37,10 @@ pub(super) struct Selection {
     virtual_storage: Option<String>,
     /// Only repositories in this state or a worse one.
     state: Option<RepositoryState>,
+    /// Only repositories with exactly this access.
+    access: Option<RepositoryAccess>,
+    /// Only repositories that are under-replicated, or only the others.
+    under_replicated: Option<bool>,
     /// Only repositories with this primary.
     primary: Option<String>,
     /// Only repositories with a replica on this node.
@@ -49,6 +56,8 @@ pub(super) struct Selection {
 pub(super) struct PathSelection {
     virtual_storage: Option<String>,
     state: Option<RepositoryState>,
+    access: Option<RepositoryAccess>,
+    under_replicated: Option<bool>,
     primary: Option<String>,
     node: Option<String>,
     /// Only repositories whose path matches: `*` is any text, `?` any character.
@@ -62,49 +71,63 @@ pub(super) struct PathSelection {
 struct Filter {
     of: VirtualStorage,
     state: Option<RepositoryState>,
+    access: Option<RepositoryAccess>,
+    under_replicated: Option<bool>,
     primary: Option<Storage>,
     node: Option<Storage>,
-    healthy: BTreeSet<NodeId>,
-    /// Whether a failed primary is replaced now.
-    fails_over: bool,
 }
 
 impl Filter {
-    fn is_for_all(&self) -> bool {
-        self.state.is_none() && self.primary.is_none() && self.node.is_none()
+    /// All repositories of a virtual storage, or those with this primary and with a replica on this node.
+    fn new<C: Clone + Send + Sync + 'static>(
+        at: &Supervisor<C>,
+        virtual_storage: Option<&str>,
+        [primary, node]: [Option<String>; 2],
+    ) -> Result<Filter, Refusal> {
+        let of = target::virtual_storage(virtual_storage, at)?;
+        let storage = |field: &str, name: Option<String>| name.map(|name| parsed(field, &name)).transpose();
+        let (primary, node) = (storage("primary", primary)?, storage("node", node)?);
+        Ok(Filter { of, state: None, access: None, under_replicated: None, primary, node })
     }
 
-    fn finds(&self, state: &inspection::RepositoryState) -> bool {
+    fn asks_for_access(&self) -> bool {
+        self.state.is_some() || self.access.is_some() || self.under_replicated.is_some()
+    }
+
+    fn is_for_all(&self) -> bool {
+        !self.asks_for_access() && self.primary.is_none() && self.node.is_none()
+    }
+
+    fn finds(&self, state: &inspection::RepositoryState, conditions: &Conditions) -> bool {
+        let accepts = |found: Assessment| {
+            self.state.is_none_or(|worst| state_of(&found) <= worst)
+                && self.access.is_none_or(|access| access == found.access.into())
+                && self.under_replicated.is_none_or(|wanted| wanted == found.is_under_replicated)
+        };
         state.virtual_storage == self.of
-            && self.state.is_none_or(|worst| state_of(&state.availability(&self.healthy), self.fails_over) <= worst)
             && self.primary.as_ref().is_none_or(|primary| state.primary.as_ref() == Some(primary))
             && self.node.as_ref().is_none_or(|node| state.is_on(node))
+            && (!self.asks_for_access() || accepts(conditions.assess(state)))
     }
 
-    /// The repository as it is now, if it is still wanted.
-    fn shown(&self, listed: &ListedRepository) -> Option<Repository> {
-        let shown = repository(listed, &self.of, &self.healthy, self.fails_over);
-        let is_wanted = self.state.is_none_or(|worst| shown.state <= worst)
-            && self.primary.as_ref().is_none_or(|primary| listed.primary.as_ref() == Some(primary))
-            && self.node.as_ref().is_none_or(|node| listed.replicas.contains_key(node));
-        is_wanted.then_some(shown)
+    /// Those of these repositories that are still wanted, as they are now.
+    async fn shown<C: Clone + Send + Sync + 'static>(
+        &self,
+        at: &Supervisor<C>,
+        conditions: &Conditions,
+        listed: &[ListedRepository],
+    ) -> Result<Vec<FullRepository>, Error> {
+        let mut states = at.repository_states_of(&listed.iter().map(|one| one.repository).collect()).await?;
+        let shown = |one: &ListedRepository| {
+            let state = states.remove(&one.repository).unwrap_or_else(|| {
+                let up_to_date = one.placement(&self.of).up_to_date;
+                let others = one.replicas.keys().filter(|storage| !up_to_date.contains(*storage)).cloned().collect();
+                inspection::RepositoryState::new(self.of.clone(), one.primary.clone(), up_to_date, others)
+            });
+            self.finds(&state, conditions).then(|| repository(one, &state, conditions))
+        };
+        Ok(listed.iter().filter_map(shown).collect())
     }
-}
-
-async fn filter<C: Clone + Send + Sync + 'static>(
-    api: &Api<C>,
-    virtual_storage: Option<&str>,
-    state: Option<RepositoryState>,
-    [primary, node]: [Option<String>; 2],
-) -> Result<Filter, Refusal> {
-    let of = target::virtual_storage(virtual_storage, &api.supervisor)?;
-    let storage = |field: &str, name: Option<String>| {
-        let refused = |name: &str, error| Refusal::invalid(format!("{field} {name:?} is not allowed: {error}"));
-        name.map(|name| name.parse::<Storage>().map_err(|error| refused(&name, error))).transpose()
-    };
-    let (primary, node) = (storage("primary", primary)?, storage("node", node)?);
-    let fails_over = api.observer.recent().await.is_none_or(|state| state.built.data.overview.status.failover);
-    Ok(Filter { of, state, primary, node, healthy: api.supervisor.quorum_healthy(), fails_over })
 }
 
 fn page_size(limit: Option<usize>) -> Result<usize, Refusal> {
@@ -122,17 +145,20 @@ pub(super) async fn by_id<C: Clone + Send + Sync + 'static>(
     selection: web::Query<Selection>,
 ) -> Answered {
     api.admit(&request, Role::Viewer)?;
-    let Selection { virtual_storage, state, primary, node, after, limit } = selection.into_inner();
+    let Selection { virtual_storage, state, access, under_replicated, primary, node, after, limit } =
+        selection.into_inner();
     let (limit, after) = (page_size(limit)?, after.map(RepositoryId));
-    let filter = filter(&api, virtual_storage.as_deref(), state, [primary, node]).await?;
-    api.read(move |supervisor| async move {
-        match supervisor.repositories_in_state(after, limit, |state| filter.finds(state)).await? {
+    let filter = Filter::new(&api.supervisor, virtual_storage.as_deref(), [primary, node])?;
+    let filter = Filter { state, access, under_replicated, ..filter };
+    api.read(move |at| async move {
+        let conditions = at.conditions().await?;
+        match at.repositories_in_state(after, limit, |state| filter.finds(state, &conditions)).await? {
             Some(ids) => {
                 let next = ids.last().filter(|_| ids.len() == limit).map(|last| last.0);
-                let listed = supervisor.repositories_by_id(&ids.into_iter().collect()).await?;
-                Ok(RepositoryPage { repositories: listed.iter().filter_map(|one| filter.shown(one)).collect(), next })
+                let listed = at.repositories_by_id(&ids.into_iter().collect()).await?;
+                Ok(FullPage { repositories: filter.shown(&at, &conditions, &listed).await?, next })
             }
-            None => scan(&supervisor, &filter, after, limit).await,
+            None => scan(&at, &filter, &conditions, after, limit).await,
         }
     })
     .await
@@ -142,20 +168,26 @@ pub(super) async fn by_id<C: Clone + Send + Sync + 'static>(
 async fn scan<C: Clone + Send + Sync + 'static>(
     at: &Supervisor<C>,
     filter: &Filter,
+    conditions: &Conditions,
     after: Option<RepositoryId>,
     limit: usize,
-) -> Result<RepositoryPage, Error> {
+) -> Result<FullPage<i64>, Error> {
     let began = Instant::now();
     let mut list = at.repositories_after(&filter.of, after);
-    let mut page = RepositoryPage { repositories: Vec::new(), next: None };
-    while let Some(listed) = list.next().await.transpose()? {
-        page.repositories.extend(filter.shown(&listed));
-        if page.repositories.len() >= limit || began.elapsed() >= SEARCH {
-            page.next = Some(listed.repository.0);
-            break;
+    let mut repositories = Vec::new();
+    loop {
+        let (mut read, room) = (Vec::new(), limit - repositories.len());
+        while read.len() < room
+            && let Some(listed) = list.next().await.transpose()?
+        {
+            read.push(listed);
+        }
+        repositories.extend(filter.shown(at, conditions, &read).await?);
+        let next = read.last().filter(|_| read.len() == room).map(|last| last.repository.0);
+        if next.is_none() || repositories.len() == limit || began.elapsed() >= SEARCH {
+            return Ok(FullPage { repositories, next });
         }
     }
-    Ok(page)
 }
 
 /// `GET /api/v1/repositories/by-path`
@@ -165,10 +197,12 @@ pub(super) async fn by_path<C: Clone + Send + Sync + 'static>(
     selection: web::Query<PathSelection>,
 ) -> Answered {
     api.admit(&request, Role::Viewer)?;
-    let PathSelection { virtual_storage, state, primary, node, pattern, after, limit } = selection.into_inner();
+    let PathSelection { virtual_storage, state, access, under_replicated, primary, node, pattern, after, limit } =
+        selection.into_inner();
     let limit = page_size(limit)?;
     let after = after.map(|after| after.parse::<RelativePath>()).transpose().map_err(Refusal::invalid)?;
-    let filter = filter(&api, virtual_storage.as_deref(), state, [primary, node]).await?;
+    let filter = Filter::new(&api.supervisor, virtual_storage.as_deref(), [primary, node])?;
+    let filter = Filter { state, access, under_replicated, ..filter };
     let mut search = RepositorySearch::new(filter.of.clone(), u32::try_from(limit).unwrap_or(u32::MAX));
     (search.pattern, search.after) = (pattern, after);
     api.read(move |supervisor| async move { find(&supervisor, &filter, search, limit).await }).await
@@ -179,65 +213,62 @@ async fn find<C: Clone + Send + Sync + 'static>(
     filter: &Filter,
     mut search: RepositorySearch,
     limit: usize,
-) -> Result<RepositoryList, Error> {
-    let began = Instant::now();
+) -> Result<FullPage<String>, Error> {
+    let (began, conditions) = (Instant::now(), at.conditions().await?);
+    let mut repositories = Vec::new();
     if !filter.is_for_all() {
-        let found = at.repositories_in_state(None, SORTED_MAX + 1, |state| filter.finds(state)).await?;
+        let found = at.repositories_in_state(None, SORTED_MAX + 1, |state| filter.finds(state, &conditions)).await?;
         if found.as_ref().is_some_and(Vec::is_empty) {
-            return Ok(RepositoryList::default());
+            return Ok(FullPage { repositories, next: None });
         }
         search.among = found.filter(|found| found.len() <= SORTED_MAX).map(|found| found.into_iter().collect());
         if search.among.is_none() {
             search.limit = u32::try_from(PAGE.1).unwrap_or(u32::MAX);
         }
     }
-    let mut page = RepositoryList::default();
     loop {
         let read = at.repositories_search(&search).await?;
-        let is_last = read.len() < search.limit as usize;
-        for listed in &read {
-            page.repositories.extend(filter.shown(listed));
-            search.after = Some(listed.relative_path.clone());
-            if page.repositories.len() == limit {
-                break;
-            }
+        repositories.extend(filter.shown(at, &conditions, &read).await?);
+        if repositories.len() >= limit {
+            repositories.truncate(limit);
+            let next = repositories.last().map(|last| last.repository.path.clone());
+            return Ok(FullPage { repositories, next });
         }
-        if page.repositories.len() == limit || is_last || began.elapsed() >= SEARCH {
-            let is_complete = is_last && page.repositories.len() < limit;
-            page.next = search.after.filter(|_| !is_complete).map(|path| path.to_string());
-            return Ok(page);
+        let is_last = read.len() < search.limit as usize;
+        search.after = read.last().filter(|_| !is_last).map(|last| last.relative_path.clone());
+        if is_last || began.elapsed() >= SEARCH {
+            return Ok(FullPage { repositories, next: search.after.map(|path| path.to_string()) });
         }
     }
 }
 
-/// `fails_over`: whether a failed primary is replaced now.
-fn state_of(counted: &Availability, fails_over: bool) -> RepositoryState {
-    let waiting = if fails_over { 0 } else { counted.without_primary };
-    match (counted.unavailable.saturating_add(waiting), counted.at_risk) {
-        (0, 0) => RepositoryState::Ok,
-        (0, _) => RepositoryState::AtRisk,
-        _ => RepositoryState::Unavailable,
+fn state_of(found: &Assessment) -> RepositoryState {
+    match found.access {
+        Access::Unavailable | Access::ReadableOnly => RepositoryState::Unavailable,
+        Access::Writable if found.is_at_risk() => RepositoryState::AtRisk,
+        Access::Writable => RepositoryState::Ok,
     }
 }
 
 fn repository(
     listed: &ListedRepository,
-    of: &VirtualStorage,
-    healthy: &BTreeSet<NodeId>,
-    fails_over: bool,
-) -> Repository {
-    let placement = listed.placement(of);
-    let state = state_of(&availability([&placement], healthy), fails_over);
-    let is_healthy = |storage: &Storage| healthy.contains(&NodeId::new(of.clone(), storage.clone()));
-    let outdated = listed.replicas.keys().filter(|storage| !placement.up_to_date.contains(*storage));
-    Repository {
+    state: &inspection::RepositoryState,
+    conditions: &Conditions,
+) -> FullRepository {
+    let (found, roles) = (conditions.assess(state), conditions.roles(state));
+    let up_to_date = |holds: fn(Verdict) -> bool| {
+        let is_meant = |storage: &&Storage| conditions.verdict(&state.virtual_storage, storage).is_some_and(holds);
+        state.up_to_date.iter().filter(is_meant).map(ToString::to_string).collect()
+    };
+    let repository = Repository {
         repository: listed.repository.0,
         path: listed.relative_path.to_string(),
-        state,
+        state: state_of(&found),
         primary: listed.primary.as_ref().map(ToString::to_string),
         epoch: listed.epoch.map(|epoch| epoch.to_string()),
-        up_to_date: placement.up_to_date.iter().map(ToString::to_string).collect(),
-        healthy: placement.up_to_date.iter().filter(|storage| is_healthy(storage)).map(ToString::to_string).collect(),
-        outdated: outdated.map(ToString::to_string).collect(),
-    }
+        up_to_date: up_to_date(|_| true),
+        healthy: up_to_date(|verdict| verdict == Verdict::Healthy),
+        outdated: named(&roles, ReplicaRole::Outdated),
+    };
+    FullRepository { repository, availability: Some(Availability::new(&found, &roles)) }
 }

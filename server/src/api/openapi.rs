@@ -44,6 +44,9 @@ use utoipa::OpenApi;
         model::FullStatus,
         model::FullNode,
         model::FullChange,
+        model::FullRepository,
+        model::FullExplanation,
+        model::FullWhatIf,
         model::OutdatedReplicaPage,
         model::ManualCopy,
         model::RecordedCopy,
@@ -72,6 +75,9 @@ fn schemas() -> Value {
         ("FullStatus", "Status"),
         ("FullNode", "Node"),
         ("FullChange", "Change"),
+        ("FullRepository", "Repository"),
+        ("FullExplanation", "Explanation"),
+        ("FullWhatIf", "WhatIf"),
         ("FullNewRepository", "NewRepository"),
     ];
     for (full, fixed) in grown {
@@ -126,6 +132,8 @@ enum Kind {
     /// Time since something happened, in milliseconds.
     Age,
     RepositoryState,
+    RepositoryAccess,
+    Boolean,
     /// The header that makes a change happen once.
     IdempotencyKey,
 }
@@ -151,7 +159,17 @@ const REPOSITORY: &[Parameter] = &[
 const STATE: Parameter = Parameter {
     name: "state",
     kind: Kind::RepositoryState,
-    does: "`unavailable`, or `at_risk` with the unavailable ones",
+    does: "`unavailable`: all that cannot be written; `at_risk`: those at risk, too",
+};
+const ACCESS: Parameter = Parameter {
+    name: "access",
+    kind: Kind::RepositoryAccess,
+    does: "only those that are `writable`, `readable_only` or `unavailable`",
+};
+const UNDER_REPLICATED: Parameter = Parameter {
+    name: "under_replicated",
+    kind: Kind::Boolean,
+    does: "only those that are under-replicated, or only the others",
 };
 const LIMIT: Parameter = Parameter { name: "limit", kind: Kind::Limit, does: "1 to 1,000, default 100" };
 
@@ -190,11 +208,11 @@ const ROUTES: &[Route] = &[
     Route { method: "get", path: "/api/v1/supervisors", operation: "listSupervisors", does: "All supervisors, those that do not vote first", parameters: &[], body: None, answer: list("SupervisorsAnswer", "Supervisor"), errors: MEMORY },
     Route { method: "get", path: "/api/v1/what-if", operation: "getWhatIf", does: "What would happen if a node failed, the worst first", parameters: &[text("node", "only this storage"), text("zone", "all nodes of this zone at once; `storage` then names them")], body: None, answer: list("WhatIfAnswer", "WhatIf"), errors: SELECTED },
     Route { method: "get", path: "/api/v1/history", operation: "getHistory", does: "Changes of primaries, verdicts about nodes and operations, newest first, at most 1,000; with a repository the changes of its primary (the last 100 unless `since_ms` or `until_ms` is given), as `PrimaryChange`", parameters: HISTORY, body: None, answer: list("HistoryAnswer", "Change"), errors: DATABASE },
-    Route { method: "get", path: "/api/v1/repositories", operation: "listRepositories", does: "Repositories page by page. A page may be empty although there are more: go on while `next` is set", parameters: &[text("virtual_storage", "only needed if there are several"), STATE, text("primary", "only those with this primary"), text("node", "only those with a replica on this storage"), Parameter { name: "after", kind: Kind::RepositoryId, does: "`next` of the page before" }, LIMIT], body: None, answer: one("RepositoriesAnswer", "RepositoryPage"), errors: DATABASE },
-    Route { method: "get", path: "/api/v1/repositories/by-path", operation: "searchRepositories", does: "Repositories in order of path. A page may be empty although there are more: go on while `next` is set", parameters: &[text("virtual_storage", "only needed if there are several"), text("pattern", "only paths that match: `*` is any text, `?` any character"), STATE, text("primary", "only those with this primary"), text("node", "only those with a replica on this storage"), text("after", "`next` of the page before"), LIMIT], body: None, answer: one("RepositoryListAnswer", "RepositoryList"), errors: DATABASE },
+    Route { method: "get", path: "/api/v1/repositories", operation: "listRepositories", does: "Repositories page by page. A page may be empty although there are more: go on while `next` is set", parameters: &[text("virtual_storage", "only needed if there are several"), STATE, text("primary", "only those with this primary"), text("node", "only those with a replica on this storage"), Parameter { name: "after", kind: Kind::RepositoryId, does: "`next` of the page before" }, LIMIT, ACCESS, UNDER_REPLICATED], body: None, answer: one("RepositoriesAnswer", "RepositoryPage"), errors: DATABASE },
+    Route { method: "get", path: "/api/v1/repositories/by-path", operation: "searchRepositories", does: "Repositories in order of path. A page may be empty although there are more: go on while `next` is set", parameters: &[text("virtual_storage", "only needed if there are several"), text("pattern", "only paths that match: `*` is any text, `?` any character"), STATE, text("primary", "only those with this primary"), text("node", "only those with a replica on this storage"), text("after", "`next` of the page before"), LIMIT, ACCESS, UNDER_REPLICATED], body: None, answer: one("RepositoryListAnswer", "RepositoryList"), errors: DATABASE },
     Route { method: "post", path: "/api/v1/repositories", operation: "importRepositories", does: "Records up to 1,000 repositories. Known ones stay as they are, so the request can be repeated. Needs the role `application`", parameters: &[], body: Some("Import"), answer: one("ImportAnswer", "ImportReport"), errors: CHANGE },
     Route { method: "get", path: "/api/v1/primary", operation: "getPrimary", does: "The recorded primary. Never elects one", parameters: REPOSITORY, body: None, answer: one("PrimaryAnswer", "Primary"), errors: DATABASE },
-    Route { method: "get", path: "/api/v1/explain", operation: "explainRepository", does: "Why a repository has its primary, and what would help if it has none", parameters: REPOSITORY, body: None, answer: one("ExplanationAnswer", "Explanation"), errors: DATABASE },
+    Route { method: "get", path: "/api/v1/explain", operation: "explainRepository", does: "Whether a repository can be written, why it has its primary, and what would help", parameters: REPOSITORY, body: None, answer: one("ExplanationAnswer", "Explanation"), errors: DATABASE },
     Route { method: "post", path: "/api/v1/lookup", operation: "lookupPrimary", does: "The primary for a read or write. Elects one if that is due. Needs the role `application`", parameters: &[], body: Some("Lookup"), answer: one("PrimaryAnswer", "Primary"), errors: CHANGE },
     Route { method: "post", path: "/api/v1/replica", operation: "lookupReplica", does: "An up-to-date replica for a read, with the epoch that the read carries. Needs the role `application`", parameters: &[], body: Some("Lookup"), answer: one("ReplicaAnswer", "UpToDateReplica"), errors: CHANGE },
     Route { method: "post", path: "/api/v1/acknowledge", operation: "acknowledgeWrite", does: "Makes a write count. Needs the role `application`", parameters: &[], body: Some("Acknowledgement"), answer: one("AcknowledgedAnswer", "Acknowledged"), errors: CHANGE },

@@ -2,7 +2,7 @@
 
 use super::{Api, Refusal, body::written, json};
 use crate::{
-    model::{FullNode, FullStatus, Node, WhatIf},
+    model::{FullNode, FullWhatIf, Node},
     observer::Snapshot,
     operations::{no_zone, parsed},
 };
@@ -22,8 +22,7 @@ pub(super) async fn overview<C: Clone + Send + Sync + 'static>(
 
 pub(super) async fn status<C: Clone + Send + Sync + 'static>(api: web::Data<Api<C>>, request: HttpRequest) -> Answered {
     let state = api.recent(&request).await?;
-    let data = &state.built.data;
-    Ok(json(&state.answer(&FullStatus::new(data.overview.status.clone(), data.cluster.clone()))))
+    Ok(json(&state.answer(&state.built.data.status())))
 }
 
 /// The nodes that are meant, with their zones.
@@ -112,8 +111,8 @@ pub(super) async fn what_if<C: Clone + Send + Sync + 'static>(
         }
         return Ok(json(&state.answer(&predicted)));
     }
-    let Some(name) = &failing.node else { return Ok(json(&state.answer(&overview.what_if))) };
-    let found: Vec<WhatIf> = overview.what_if.iter().filter(|one| one.storage == *name).cloned().collect();
+    let Some(name) = &failing.node else { return Ok(json(&state.answer(&state.built.what_if))) };
+    let found: Vec<&FullWhatIf> = state.built.what_if.iter().filter(|one| one.what_if.storage == *name).collect();
     if found.is_empty() {
         let is_known = overview.nodes.iter().any(|node| node.storage == *name);
         let what = if is_known { "is down already" } else { "does not exist" };

@@ -13,7 +13,7 @@ use quorate::{
     rules::{
         cache::lookup::{self, Freshness},
         election::{Decision, NoCandidate, Primary, Target, decide_without_electing},
-        ids::{NodeId, Storage},
+        ids::Storage,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -152,10 +152,8 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
             read => read?.pause,
         };
         let last = last.as_ref().map(history::change);
-        let is_configured = |storage: &Storage| {
-            supervisor.node(&NodeId::new(snapshot.facts.virtual_storage.clone(), storage.clone())).is_some()
-        };
-        Ok(explain::explain(&snapshot, last, supervisor.voter().as_ref(), pause.as_ref(), is_configured))
+        let conditions = supervisor.conditions().await?;
+        Ok(explain::explain(&snapshot, last, supervisor.voter().as_ref(), pause.as_ref(), &conditions))
     });
     read.await
 }

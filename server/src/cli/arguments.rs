@@ -4,7 +4,7 @@ use super::{change::ChangeCommand, read::parse_ago};
 use crate::dev;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use quorate_server::{Role, model::RepositoryState};
+use quorate_server::Role;
 use std::{path::PathBuf, time::Duration};
 
 /// Decides which storage node is primary, and moves the primary within milliseconds when the node fails.
@@ -173,7 +173,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Why a repository has its primary, or has none
+    /// Whether a repository can be written, and why it has its primary
     #[command(after_help = "Example: quorate explain group/project.git")]
     Explain {
         #[command(flatten)]
@@ -274,17 +274,24 @@ pub(crate) enum Command {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Endangered {
-    /// Cannot be written now
+    /// Cannot be written now, including those that are readable only
     Unavailable,
-    /// Also those with a single healthy up-to-date replica
+    /// Can be read, but not written
+    ReadableOnly,
+    /// Cannot be written, or the next failure can stop their writes
     AtRisk,
+    /// Have fewer up-to-date replicas on healthy nodes than they should
+    UnderReplicated,
 }
 
-impl From<Endangered> for RepositoryState {
-    fn from(state: Endangered) -> RepositoryState {
-        match state {
-            Endangered::Unavailable => RepositoryState::Unavailable,
-            Endangered::AtRisk => RepositoryState::AtRisk,
+impl Endangered {
+    /// The parameter of the API that selects them.
+    pub(crate) fn query(self) -> &'static str {
+        match self {
+            Endangered::Unavailable => "state=unavailable",
+            Endangered::ReadableOnly => "access=readable_only",
+            Endangered::AtRisk => "state=at_risk",
+            Endangered::UnderReplicated => "under_replicated=true",
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
     setup,
 };
 use quorate_server::{
-    model::{Answer, Completeness, FullOverview, Level, Status, SupervisorState, Verdict},
+    model::{Answer, AvailabilityCounts, Completeness, FullOverview, Level, Status, SupervisorState, Verdict},
     words::count,
 };
 use serde::Serialize;
@@ -76,7 +76,7 @@ fn rows(of: &[Check]) -> Rows {
 }
 
 fn of_cluster(
-    FullOverview { overview: all, completeness, outdated_database_servers, vacuum_blocker, .. }: &FullOverview,
+    FullOverview { overview: all, completeness, outdated_database_servers, vacuum_blocker, availability, .. }: &FullOverview,
 ) -> Vec<Check> {
     let named =
         |names: Vec<&str>, good: String| if names.is_empty() { (true, good) } else { (false, names.join(", ")) };
@@ -116,7 +116,19 @@ fn of_cluster(
         check("versions", (versions.len() <= 1, versions.into_iter().collect::<Vec<_>>().join(", "))),
         check("automatic failover", failover(&all.status)),
         check("repositories", (all.status.level != Level::Critical, all.status.headline.clone())),
+        redundancy(availability.as_ref()),
     ]
+}
+
+/// Whether all repositories have the copies that they should have.
+fn redundancy(counts: Option<&AvailabilityCounts>) -> Check {
+    let lacking = counts.map(|counts| counts.under_replicated);
+    let detail = match lacking {
+        None => "the repositories have not been counted".to_owned(),
+        Some(0) => "no repository is under-replicated".to_owned(),
+        Some(many) => format!("{} under-replicated", count(many, "repository is", "repositories are")),
+    };
+    Check { what: "redundancy", ok: lacking.unwrap_or(0) == 0, unknown: lacking.is_none(), detail }
 }
 
 /// Whether failed primaries are replaced. The status says why not.

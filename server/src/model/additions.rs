@@ -1,6 +1,6 @@
 //! Fields that were added to answers whose types are fixed. In an answer all stand side by side.
 
-use super::{Change, Node, Status, Verdict};
+use super::{AssumedQuorum, AvailabilityCounts, Change, Node, Status, Verdict};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -14,13 +14,19 @@ pub struct FullStatus {
     /// The name that operators gave the cluster; `null`: none.
     #[serde(default)]
     pub cluster: Option<String>,
+    /// The repositories by what clients can do; `null` until they have been counted.
+    #[serde(default)]
+    pub availability: Option<AvailabilityCounts>,
+    /// The write quorum that the counts assume; `null` until it has been read.
+    #[serde(default)]
+    pub write_quorum: Option<AssumedQuorum>,
 }
 
 impl FullStatus {
     /// Adds the name of the cluster.
     #[must_use]
     pub fn new(status: Status, cluster: Option<String>) -> Self {
-        Self { status, cluster }
+        Self { status, cluster, availability: None, write_quorum: None }
     }
 }
 

@@ -20,8 +20,11 @@ pub struct OutdatedReplica {
     pub epoch: Option<String>,
     /// Number of writes that the replica lacks; `null`: it has no data.
     pub behind: Option<i64>,
-    /// The storages with an up-to-date replica, the primary first.
+    /// The configured storages with an up-to-date replica, the primary first.
     pub up_to_date: Vec<String>,
+    /// Whether the storage has never had a complete replica, so that it counts for no quorum.
+    #[serde(default)]
+    pub learner: bool,
 }
 
 /// A part of a list of outdated replicas.

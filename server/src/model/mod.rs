@@ -4,12 +4,18 @@
 //! and supervisors, reasons and errors are users' text: escape them wherever they are shown.
 
 mod additions;
+mod availability;
 mod copies;
 mod import;
 mod repositories;
 mod zones;
 
 pub use additions::{FullChange, FullNode, FullStatus, HistoryKind};
+pub(crate) use availability::named;
+pub use availability::{
+    AssumedQuorum, Availability, AvailabilityCounts, FullExplanation, FullPage, FullRepository, FullWhatIf,
+    RepositoryAccess,
+};
 pub use copies::{ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, ReplicaRemoval};
 pub use import::{FullImport, FullNewRepository, Import, ImportReport, NewRepository, RefusedRepository};
 pub use repositories::{
@@ -125,10 +131,9 @@ pub struct Problem {
 pub struct Repositories {
     /// All repositories.
     pub total: u64,
-    /// That cannot be written: without a healthy up-to-date replica, or, while automatic failover is off, without a healthy
-    /// primary.
+    /// That cannot be written, including those that can still be read. `availability` tells them apart.
     pub unavailable: u64,
-    /// With a single healthy up-to-date replica, although more should exist: the next failure makes them unavailable.
+    /// That are under-replicated and have no copy to spare: the next failure stops their writes.
     pub at_risk: u64,
     /// Age of the counts.
     pub age_ms: u64,
@@ -251,6 +256,21 @@ pub struct FullOverview {
     /// The zones of nodes that have one.
     #[serde(default)]
     pub zones: Vec<NodeZone>,
+    /// The repositories by what clients can do; `null` until they have been counted.
+    #[serde(default)]
+    pub availability: Option<AvailabilityCounts>,
+    /// The write quorum that the counts assume; `null` until it has been read.
+    #[serde(default)]
+    pub write_quorum: Option<AssumedQuorum>,
+}
+
+impl FullOverview {
+    /// Its status, with the later fields.
+    #[must_use]
+    pub fn status(&self) -> FullStatus {
+        let (availability, write_quorum) = (self.availability.clone(), self.write_quorum.clone());
+        FullStatus { availability, write_quorum, ..FullStatus::new(self.overview.status.clone(), self.cluster.clone()) }
+    }
 }
 
 /// One event of the stream of changes. Only the fields of its kind are set.
@@ -333,9 +353,9 @@ pub struct WhatIf {
     pub storage: String,
     /// Number of repositories whose primary it is.
     pub primaries: u64,
-    /// Number of repositories that could be written before and not afterwards.
+    /// Number of repositories that would lose their writes, or their last readable copy.
     pub unavailable: u64,
-    /// Number of primaries that could move to each other storage. One repository can count for several.
+    /// Expected number of primaries that would move to each other storage.
     pub moves: Vec<Move>,
 }
 

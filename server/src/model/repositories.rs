@@ -149,11 +149,11 @@ pub struct Repository {
     pub primary: Option<String>,
     /// The primary's epoch.
     pub epoch: Option<String>,
-    /// The storages with an up-to-date replica.
+    /// The configured storages with an up-to-date replica.
     pub up_to_date: Vec<String>,
     /// Those of them whose node is healthy.
     pub healthy: Vec<String>,
-    /// The storages with an outdated replica.
+    /// The storages with an outdated replica, without unassigned and removed ones.
     pub outdated: Vec<String>,
 }
 
@@ -161,11 +161,11 @@ pub struct Repository {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RepositoryState {
-    /// No healthy node has an up-to-date replica: it cannot be written.
+    /// It cannot be written. `availability.access` says whether it can be read.
     Unavailable,
-    /// One healthy node has an up-to-date replica, although there are several replicas.
+    /// It is under-replicated and has no copy to spare: the next failure stops its writes.
     AtRisk,
-    /// It can be written, even if one more node fails.
+    /// It can be written, and has a copy to spare or all that it should have.
     Ok,
 }
 

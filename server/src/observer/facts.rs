@@ -12,8 +12,9 @@ use quorate::{
         epoch::forgotten::DatabaseComparison,
         health::Verdict,
         ids::NodeId,
-        inspection::{ChangeSummary, Placement},
+        inspection::{ChangeSummary, StateCount},
         labels::ClusterLabels,
+        settings::Settings,
     },
     store::{Operation, VacuumBlocker},
 };
@@ -50,10 +51,12 @@ pub struct Facts {
     pub nodes: Vec<NodeFacts>,
     /// Votes and settings, as last read from the database.
     pub cluster: Option<Timed<ClusterStatus>>,
+    /// The settings of the cluster.
+    pub settings: Option<Settings>,
     /// All repositories; `None` until they have been counted.
-    pub placements: Option<Timed<Arc<Vec<Placement>>>>,
+    pub states: Option<Timed<Arc<Vec<StateCount>>>>,
     /// Whether primaries have moved since, or may have.
-    pub placements_outdated: bool,
+    pub states_outdated: bool,
     /// The changes of primaries of the last day.
     pub changes: Option<Timed<Vec<ChangeSummary>>>,
     /// The last operations that are not about records of repositories, of the same age.

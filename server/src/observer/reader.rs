@@ -11,7 +11,7 @@ use quorate::{
     rules::{
         health::{Verdict, consensus::Consensus},
         ids::NodeId,
-        inspection::{ChangeSummary, Placement},
+        inspection::{ChangeSummary, StateCount},
     },
     store::{Operation, OperationSearch, VacuumBlocker},
 };
@@ -98,8 +98,6 @@ impl<T: Clone + Send + 'static> RepeatedRead<T> {
                     (began + INTERVAL).max(Instant::now() + took.saturating_mul(self.pauses.usual))
                 };
             }
-            // The metrics are being counted.
-            Ok(Err(quorate::Error::Busy)) => self.due = Instant::now() + QUICK,
             // The supervisor has logged that, and each answer says it.
             Ok(Err(error)) if error.is_retryable() => {}
             Ok(Err(error)) => tracing::warn!(%error, "a part of the overview cannot be read"),
@@ -144,7 +142,7 @@ pub(super) struct Reader<C> {
     /// Notified at the end of each read of the database.
     finished: Arc<Notify>,
     cluster: RepeatedRead<(ClusterStatus, Duration)>,
-    placements: RepeatedRead<Arc<Vec<Placement>>>,
+    states: RepeatedRead<Arc<Vec<StateCount>>>,
     changes: RepeatedRead<Changes>,
     /// The verdicts, and when they changed.
     verdicts: BTreeMap<NodeId, (Verdict, Option<Instant>)>,
@@ -156,9 +154,9 @@ pub(super) struct Reader<C> {
 impl<C: Clone + Send + Sync + 'static> Reader<C> {
     pub(super) fn new(supervisor: Supervisor<C>, changed: Arc<watch::Sender<Changed>>, router: WatchedRouter) -> Self {
         let verdicts = BTreeMap::new();
-        let (placements, changes) = (RepeatedRead::new(OF_A_LONG_READ), RepeatedRead::new(OF_A_LONG_READ));
+        let (states, changes) = (RepeatedRead::new(OF_A_LONG_READ), RepeatedRead::new(OF_A_LONG_READ));
         let cluster = RepeatedRead::new(OF_A_SHORT_READ);
-        Self { supervisor, finished: Arc::default(), cluster, placements, changes, verdicts, changed, router }
+        Self { supervisor, finished: Arc::default(), cluster, states, changes, verdicts, changed, router }
     }
 
     pub(super) fn consensus(&self) -> watch::Receiver<Option<Arc<Consensus>>> {
@@ -182,7 +180,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             let supervisor = self.supervisor.clone();
             self.changes.start(&self.finished, async move { Changes::read(&supervisor).await });
             let supervisor = self.supervisor.clone();
-            self.placements.start(&self.finished, async move { supervisor.placements().await.map(Arc::new) });
+            self.states.start(&self.finished, async move { supervisor.repository_states().await.map(Arc::new) });
         }
         self.collect(QUICK).await
     }
@@ -196,7 +194,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
     /// The same for what depends on primaries.
     pub(super) fn expire_counts(&mut self) {
         self.changes.expire();
-        self.placements.expire();
+        self.states.expire();
     }
 
     /// Waits for the end of a read that was slow.
@@ -208,7 +206,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
     pub(super) async fn collect(&mut self, patience: Duration) -> Facts {
         self.cluster.take(patience).await;
         self.changes.take(patience).await;
-        self.placements.take(patience).await;
+        self.states.take(patience).await;
         self.refresh().await
     }
 
@@ -227,8 +225,9 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
                 .filter(|_| database_error.is_none())
                 .map(|(votes, changes)| CompleteUntil { votes, all: votes.min(changes) }),
             cluster: cluster.map(|Timed { value: (value, _), age }| Timed { value, age }),
-            placements: self.placements.timed(),
-            placements_outdated: self.placements.began().is_some_and(|began| began < self.placements.expired),
+            settings: Some(self.supervisor.settings()),
+            states: self.states.timed(),
+            states_outdated: self.states.began().is_some_and(|began| began < self.states.expired),
             operations: changes.as_ref().map(|read| read.value.operations.clone()).unwrap_or_default(),
             vacuum_blocker: changes.as_ref().and_then(|read| read.value.vacuum_blocker.as_ref()).map(vacuum_blocker),
             changes: changes.map(|Timed { value, age }| Timed { value: value.primaries, age }),

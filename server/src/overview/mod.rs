@@ -2,6 +2,7 @@
 
 mod copies;
 mod nodes;
+mod repositories;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -10,8 +11,8 @@ pub(crate) use nodes::verdict;
 
 use crate::{
     model::{
-        Change, Completeness, Database, FullOverview, Move, Node, NodeZone, Overview, Source, Supervisor,
-        SupervisorState, WhatIf,
+        AssumedQuorum, AvailabilityCounts, Change, Completeness, Database, FullOverview, FullWhatIf, Move, Node,
+        NodeZone, Overview, Source, Supervisor, SupervisorState, WhatIf,
     },
     observer::{
         Facts, NodeFacts,
@@ -25,7 +26,7 @@ use quorate::{
     rules::{
         health::Verdict,
         ids::{NodeId, VirtualStorage},
-        inspection::{ChangeSummary, Forecast, Placement, forecast_of, forecasts},
+        inspection::{ChangeSummary, Conditions, Elections, Impact, StateCount},
         labels::{ClusterLabels, Zone},
         time::Age,
     },
@@ -49,28 +50,23 @@ pub(crate) struct Built {
     pub(crate) age: Duration,
     /// Until when it is known to be complete; `None`: the database cannot be read.
     pub(crate) complete_until: Option<CompleteUntil>,
+    /// What would happen if each healthy node failed, the worst first.
+    pub(crate) what_if: Vec<FullWhatIf>,
     /// What forecasts are made from; `None` until the repositories have been counted.
-    placements: Option<Arc<Vec<Placement>>>,
-    healthy: BTreeSet<NodeId>,
+    counted: Option<(Conditions, Arc<Vec<StateCount>>)>,
     labels: ClusterLabels,
 }
 
 impl Built {
-    /// Whether failed primaries are replaced.
-    fn fails_over(&self) -> bool {
-        self.data.overview.status.failover
-    }
-
     /// What would happen if all nodes of a zone failed at once: an entry for each virtual storage. `None`: not counted yet.
-    pub(crate) fn what_if_zone(&self, zone: &Zone) -> Option<Vec<WhatIf>> {
-        let placements = self.placements.as_ref()?;
+    pub(crate) fn what_if_zone(&self, zone: &Zone) -> Option<Vec<FullWhatIf>> {
+        let (conditions, states) = self.counted.as_ref()?;
         let failing = self.labels.nodes_in(zone);
         let virtual_storages: BTreeSet<&VirtualStorage> = failing.iter().map(|node| &node.virtual_storage).collect();
         let predict = |of: &&VirtualStorage| {
             let here: BTreeSet<NodeId> = failing.iter().filter(|node| node.virtual_storage == **of).cloned().collect();
             let names: Vec<&str> = here.iter().map(|node| node.storage.as_str()).collect();
-            let forecast = forecast_of(&here, placements.iter(), &self.healthy);
-            what_if((*of).to_string(), names.join(" "), forecast, self.fails_over())
+            what_if((*of).to_string(), names.join(" "), conditions.impact(&here, states))
         };
         Some(virtual_storages.iter().map(predict).collect())
     }
@@ -102,6 +98,8 @@ impl Built {
             vacuum_blocker: self.data.vacuum_blocker.clone(),
             router: self.data.router.clone(),
             cluster: self.data.cluster.clone(),
+            availability: self.data.availability.clone(),
+            write_quorum: self.data.write_quorum.clone(),
         }
     }
 
@@ -114,7 +112,10 @@ impl Built {
 pub(crate) fn build(facts: &Facts) -> Built {
     let healthy = healthy(facts);
     let supervisors = supervisors(facts);
-    let status = status::status(facts, &healthy, &supervisors);
+    let counted = conditions(facts).zip(facts.states.as_ref().map(|states| Arc::clone(&states.value)));
+    let counts = counted.as_ref().map(|(conditions, states)| conditions.counts(states.iter()));
+    let what_if = counted.as_ref().map(|(conditions, states)| each_what_if(conditions, states)).unwrap_or_default();
+    let status = status::status(facts, &healthy, &supervisors, counts.as_ref());
     let overview = Overview {
         nodes: nodes::nodes(facts),
         database: Database {
@@ -123,7 +124,7 @@ pub(crate) fn build(facts: &Facts) -> Built {
             error: facts.database_error.clone(),
             stale: facts.stale.is_some(),
         },
-        what_if: each_what_if(facts, &healthy),
+        what_if: what_if.iter().map(|one| one.what_if.clone()).collect(),
         history: history(facts),
         status,
         supervisors,
@@ -145,10 +146,27 @@ pub(crate) fn build(facts: &Facts) -> Built {
         router,
         cluster: labels.name.as_ref().map(ToString::to_string),
         zones: labels.zones.iter().map(zone).collect(),
+        availability: counts.map(|counts| AvailabilityCounts {
+            writable: counts.writable,
+            readable_only: counts.readable_only,
+            unavailable: counts.unavailable,
+            under_replicated: counts.under_replicated,
+        }),
+        write_quorum: facts.cluster.as_ref().map(|cluster| AssumedQuorum::from(&cluster.value.demands)),
     };
-    let placements = facts.placements.as_ref().map(|placements| Arc::clone(&placements.value));
     let (from, complete_until) = (facts.name.clone(), facts.complete_until);
-    Built { data, from, source, age, complete_until, placements, healthy, labels }
+    Built { data, from, source, age, complete_until, what_if, counted, labels }
+}
+
+/// `None` until the write quorum has been read: counts without it would promise too much.
+fn conditions(facts: &Facts) -> Option<Conditions> {
+    let cluster = &facts.cluster.as_ref()?.value;
+    let nodes = facts.nodes.iter().map(|of| (of.node.clone(), of.verdict));
+    let mut conditions = Conditions::new(nodes, &cluster.storages, facts.settings.as_ref()?);
+    conditions.demands = cluster.demands.clone();
+    conditions.elections = Elections::of(facts.failover, status::pause(facts).is_some());
+    conditions.is_database_unusable = facts.stale.is_some() || facts.database_error.is_some();
+    Some(conditions)
 }
 
 fn completeness(facts: &Facts) -> Completeness {
@@ -191,30 +209,18 @@ fn supervisors(facts: &Facts) -> Vec<Supervisor> {
     supervisors
 }
 
-fn what_if(virtual_storage: String, storage: String, mut forecast: Forecast, fails_over: bool) -> WhatIf {
-    if !fails_over {
-        forecast.unavailable = forecast.unavailable.max(forecast.primaries);
-        forecast.moves.clear();
-    }
-    let moves = forecast.moves.into_iter().map(|(to, repositories)| Move { to: to.to_string(), repositories });
-    WhatIf {
-        virtual_storage,
-        storage,
-        primaries: forecast.primaries,
-        unavailable: forecast.unavailable,
-        moves: moves.collect(),
-    }
+fn what_if(virtual_storage: String, storage: String, impact: Impact) -> FullWhatIf {
+    let (unavailable, Impact { readable_only, under_replicated, primaries, moves, .. }) = (impact.affected(), impact);
+    let moves = moves.into_iter().map(|(to, repositories)| Move { to: to.to_string(), repositories }).collect();
+    let what_if = WhatIf { virtual_storage, storage, primaries, unavailable, moves };
+    FullWhatIf { what_if, readable_only, under_replicated }
 }
 
-fn each_what_if(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<WhatIf> {
-    let Some(placements) = &facts.placements else { return Vec::new() };
-    let fails_over = status::fails_over(facts);
-    let predicted = forecasts(placements.value.iter(), healthy).into_iter();
-    let predicted = predicted.map(|(node, forecast)| {
-        what_if(node.virtual_storage.to_string(), node.storage.to_string(), forecast, fails_over)
-    });
-    let mut all: Vec<WhatIf> = predicted.collect();
-    all.sort_by_key(|one| std::cmp::Reverse((one.unavailable, one.primaries)));
+fn each_what_if(conditions: &Conditions, states: &[StateCount]) -> Vec<FullWhatIf> {
+    let shown =
+        |(node, impact): (NodeId, _)| what_if(node.virtual_storage.to_string(), node.storage.to_string(), impact);
+    let mut all: Vec<FullWhatIf> = conditions.impacts(states).into_iter().map(shown).collect();
+    all.sort_by_key(|one| std::cmp::Reverse((one.what_if.unavailable, one.what_if.primaries)));
     all
 }
 

@@ -11,11 +11,10 @@ use std::collections::BTreeMap;
 /// All nodes, those with problems first.
 pub(super) fn nodes(facts: &Facts) -> Vec<Node> {
     let mut primaries = BTreeMap::<_, u64>::new();
-    for placement in facts.placements.iter().flat_map(|placements| placements.value.iter()) {
-        let count = primaries.entry((&placement.virtual_storage, placement.primary.as_ref())).or_default();
-        *count += placement.repositories;
+    for (state, repositories) in facts.states.iter().flat_map(|states| states.value.iter()) {
+        *primaries.entry((&state.virtual_storage, state.primary.as_ref())).or_default() += repositories;
     }
-    let is_counted = facts.placements.is_some() && !facts.placements_outdated;
+    let is_counted = facts.states.is_some() && !facts.states_outdated;
     let shown = |of: &NodeFacts| {
         let attributes = facts.cluster.as_ref().and_then(|cluster| cluster.value.storages.get(&of.node));
         let StorageAttributes { priority, draining, .. } = attributes.copied().unwrap_or_default();

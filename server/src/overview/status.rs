@@ -1,6 +1,6 @@
 //! Whether users are affected, by what, and what to do next.
 
-use super::copies;
+use super::{copies, repositories};
 use crate::{
     model::{Level, Problem, Repositories, Status, Supervisor, SupervisorState},
     observer::{Facts, NodeFacts},
@@ -9,31 +9,28 @@ use crate::{
 use quorate::rules::{
     health::{Verdict, consensus::Opinion},
     ids::NodeId,
-    inspection::{Availability, availability},
+    inspection::AccessCounts,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of problems of one kind that are listed.
 const LISTED_MAX: usize = 5;
 
-/// Whether failed primaries are replaced now.
-pub(super) fn fails_over(facts: &Facts) -> bool {
-    facts.failover && facts.stale.is_none() && pause(facts).is_none()
-}
-
-pub(super) fn status(facts: &Facts, healthy: &BTreeSet<NodeId>, supervisors: &[Supervisor]) -> Status {
-    let failover = fails_over(facts);
-    let counted = facts.placements.as_ref().map(|placements| availability(placements.value.iter(), healthy));
-    // With automatic failover they get a primary within milliseconds.
-    let waiting = counted.as_ref().filter(|_| !failover).map_or(0, |counted| counted.without_primary);
-    let repositories = counted.as_ref().zip(facts.placements.as_ref()).map(|(counted, placements)| Repositories {
-        total: counted.total,
-        unavailable: counted.unavailable.saturating_add(waiting),
-        at_risk: counted.at_risk,
-        age_ms: millis(placements.age),
+pub(super) fn status(
+    facts: &Facts,
+    healthy: &BTreeSet<NodeId>,
+    supervisors: &[Supervisor],
+    counts: Option<&AccessCounts>,
+) -> Status {
+    let failover = facts.failover && facts.stale.is_none() && pause(facts).is_none();
+    let repositories = counts.zip(facts.states.as_ref()).map(|(counts, states)| Repositories {
+        total: counts.total(),
+        unavailable: counts.total() - counts.writable,
+        at_risk: counts.at_risk,
+        age_ms: millis(states.age),
     });
     let mut problems = of_the_supervisor(facts);
-    problems.extend(counted.iter().flat_map(|counted| of_repositories(counted, waiting)));
+    problems.extend(counts.into_iter().flat_map(repositories::problems));
     problems.extend(of_nodes(facts));
     problems.extend(of_supervisors(supervisors));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
@@ -131,7 +128,7 @@ fn of_the_supervisor(facts: &Facts) -> Vec<Problem> {
 }
 
 /// Automatic failover is paused. The end is computed from the time of the read.
-fn pause(facts: &Facts) -> Option<Problem> {
+pub(super) fn pause(facts: &Facts) -> Option<Problem> {
     let cluster = facts.cluster.as_ref()?;
     let pause = cluster.value.maintenance.pause.as_ref()?;
     let left = pause.left.checked_sub(cluster.age).filter(|left| !left.is_zero())?;
@@ -143,33 +140,15 @@ fn pause(facts: &Facts) -> Option<Problem> {
 /// Draining nodes. Nothing is wrong with them, but an operator may have forgotten them.
 fn drains(facts: &Facts) -> Vec<Problem> {
     let Some(cluster) = &facts.cluster else { return Vec::new() };
-    let draining = cluster.value.storages.iter().filter(|(_, attributes)| attributes.draining).take(LISTED_MAX);
-    let shown = draining.map(|(node, _)| {
+    // The record of a drain outlasts the removal of its node.
+    let is_draining = |node: &&NodeId| cluster.value.storages.get(*node).is_some_and(|attributes| attributes.draining);
+    let shown = facts.nodes.iter().map(|of| &of.node).filter(is_draining).take(LISTED_MAX).map(|node| {
         let limit = cluster.value.maintenance.drains.get(node);
         let left = limit.map(|limit| format!(" for another {}", duration(millis(limit.saturating_sub(cluster.age)))));
         let text = format!("{} is draining{}.", node.storage, left.unwrap_or_default());
         problem(Level::Ok, text, format!("quorate undrain {}", quoted(node.storage.as_str())))
     });
     shown.collect()
-}
-
-/// `waiting`: the number of those that need a failover, while there is none.
-fn of_repositories(repositories: &Availability, waiting: u64) -> Vec<Problem> {
-    let command = || "quorate dataloss".to_owned();
-    let lost = (repositories.unavailable > 0).then(|| {
-        let many = count(repositories.unavailable, "repository has", "repositories have");
-        problem(Level::Critical, format!("{many} no up-to-date replica on a healthy node."), command())
-    });
-    let at_risk = (repositories.at_risk > 0).then(|| {
-        let many = count(repositories.at_risk, "repository has", "repositories have");
-        problem(Level::Warning, format!("{many} only one up-to-date replica on a healthy node."), command())
-    });
-    let waiting = (waiting > 0).then(|| {
-        let many = count(waiting, "repository has", "repositories have");
-        let text = format!("{many} a primary that is down, and no automatic failover.");
-        problem(Level::Critical, text, "quorate switchover REPO --to NODE".to_owned())
-    });
-    lost.into_iter().chain(waiting).chain(at_risk).collect()
 }
 
 fn of_nodes(facts: &Facts) -> Vec<Problem> {

@@ -3,8 +3,18 @@ use crate::{
     model::{Level, Source, Verdict},
     observer::{Facts, NodeFacts, facts::Timed},
 };
-use quorate::rules::{health, ids::NodeId, inspection::Placement};
-use std::time::Duration;
+use quorate::{
+    ClusterStatus,
+    rules::{
+        election::StorageAttributes,
+        health,
+        ids::NodeId,
+        inspection::{RepositoryState, StateCount},
+        quorum::WriteQuorum,
+        settings::{Profile, Settings},
+    },
+};
+use std::{collections::BTreeSet, time::Duration};
 
 fn node(name: &str, verdict: health::Verdict) -> NodeFacts {
     NodeFacts {
@@ -17,17 +27,14 @@ fn node(name: &str, verdict: health::Verdict) -> NodeFacts {
     }
 }
 
-fn placement(primary: &str, up_to_date: &[&str], repositories: u64) -> Placement {
-    Placement {
-        virtual_storage: "default".parse().unwrap(),
-        primary: Some(primary.parse().unwrap()),
-        replicas: 3,
-        up_to_date: up_to_date.iter().map(|name| name.parse().unwrap()).collect(),
-        repositories,
-    }
+/// Repositories with replicas on g1, g2 and g3.
+fn placement(primary: &str, up_to_date: &[&str], repositories: u64) -> StateCount {
+    let storages = |names: &[&str]| names.iter().map(|name| name.parse().unwrap()).collect::<BTreeSet<_>>();
+    let others = &storages(&["g1", "g2", "g3"]) - &storages(up_to_date);
+    (RepositoryState::new("default".parse().unwrap(), primary.parse().ok(), storages(up_to_date), others), repositories)
 }
 
-fn facts(placements: Vec<Placement>) -> Facts {
+fn facts(states: Vec<StateCount>) -> Facts {
     Facts {
         name: "s1".to_owned(),
         nodes: vec![
@@ -35,7 +42,9 @@ fn facts(placements: Vec<Placement>) -> Facts {
             node("g2", health::Verdict::Healthy),
             node("g3", health::Verdict::Healthy),
         ],
-        placements: Some(Timed { value: placements.into(), age: Duration::from_secs(2) }),
+        cluster: Some(Timed { value: ClusterStatus::default(), age: Duration::ZERO }),
+        settings: Some(Settings::of(Profile::Default)),
+        states: Some(Timed { value: states.into(), age: Duration::from_secs(2) }),
         failover: true,
         ..Facts::default()
     }
@@ -69,7 +78,7 @@ fn without_failover_repositories_of_a_dead_primary_cannot_be_written() {
     let status = build(&Facts { failover: false, ..known }).data.overview.status;
     assert_eq!(status.headline, "7 of 12 repositories cannot be written. All others are served.");
     let waiting = status.problems.iter().find(|problem| problem.text.starts_with("7 repositories")).unwrap();
-    assert_eq!(waiting.text, "7 repositories have a primary that is down, and no automatic failover.");
+    assert_eq!(waiting.text, "7 repositories are readable only: no usable primary, and no automatic failover.");
     assert_eq!((status.level, waiting.level), (Level::Critical, Level::Critical));
 }
 
@@ -77,7 +86,7 @@ fn without_failover_repositories_of_a_dead_primary_cannot_be_written() {
 fn primaries_that_may_have_moved_are_not_counted() {
     let known = facts(vec![placement("g1", &["g1", "g2"], 7)]);
     assert_eq!(build(&known).data.overview.nodes[0].primaries, Some(7));
-    let moved = Facts { placements_outdated: true, ..known };
+    let moved = Facts { states_outdated: true, ..known };
     assert_eq!(build(&moved).data.overview.nodes[0].primaries, None);
 }
 
@@ -112,4 +121,33 @@ fn nodes_with_problems_come_first_and_the_worst_forecast_too() {
     assert_eq!((overview.nodes[0].storage.as_str(), overview.nodes[0].verdict), ("g1", Verdict::Unhealthy));
     let worst = &overview.what_if[0];
     assert_eq!((worst.storage.as_str(), worst.unavailable, worst.primaries), ("g2", 5, 5));
+}
+
+#[test]
+fn repositories_on_two_of_three_copies_are_a_warning_although_all_nodes_are_healthy() {
+    let mut known = facts(vec![placement("g2", &["g2", "g3"], 28), placement("g2", &["g1", "g2", "g3"], 4)]);
+    known.nodes[0].verdict = health::Verdict::Healthy;
+    let status = build(&known).data.overview.status;
+    assert_eq!((status.level, &*status.problems[0].text), (Level::Warning, "28 repositories are under-replicated."));
+    known.cluster.as_mut().unwrap().value.demands.setting = Some(WriteQuorum::Majority);
+    let text = &build(&known).data.overview.status.problems[0].text;
+    assert_eq!(text, "28 repositories are under-replicated; the next failure can stop the writes of 28.");
+}
+
+#[test]
+fn nothing_is_called_writable_before_the_write_quorum_is_known() {
+    let known = Facts { cluster: None, ..facts(vec![placement("g2", &["g2"], 5)]) };
+    assert_eq!(build(&known).data.overview.status.repositories, None);
+}
+
+#[test]
+fn a_removed_node_is_not_draining() {
+    let mut known = facts(Vec::new());
+    let draining = StorageAttributes { draining: true, ..StorageAttributes::default() };
+    let storages = ["g2", "g9"].map(|name| (node(name, health::Verdict::Healthy).node, draining));
+    known.cluster.as_mut().unwrap().value.storages = storages.into();
+    let problems = build(&known).data.overview.status.problems;
+    let drains: Vec<&str> =
+        problems.iter().map(|problem| &*problem.text).filter(|text| text.contains("draining")).collect();
+    assert_eq!(drains, ["g2 is draining."]);
 }

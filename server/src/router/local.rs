@@ -28,6 +28,7 @@ impl LocalRouter {
     /// the port and threads are not used.
     pub fn new(supervisor: Supervisor, options: RouterOptions) -> io::Result<Self> {
         options::supported(&supervisor).map_err(io::Error::other)?;
+        supervisor.demand_write_quorum(options.copies.into());
         let phases = watch::channel(Phase::Runs).1;
         let calls = Arc::new(Calls::new(Shared::new(supervisor, options, phases, &Background::here())));
         tokio::spawn(Reconciler::run(Arc::clone(&calls)));

@@ -140,6 +140,7 @@ impl Router {
     pub fn start(supervisor: Supervisor, port: RouterPort) -> io::Result<Router> {
         options::supported(&supervisor).map_err(io::Error::other)?;
         let RouterPort { listener, tls, options } = port;
+        supervisor.demand_write_quorum(options.copies.into());
         let address = listener.local_addr()?;
         let threads = options.threads.or_else(|| available_parallelism().ok().map(usize::from)).unwrap_or(1);
         let (phase, phases) = watch::channel(Phase::Runs);

@@ -24,7 +24,7 @@ async fn while_the_database_hangs_the_last_state_is_answered_at_once_with_its_ag
     world.until("/api/v1/status", |status| status["repositories"]["total"] == 1).await;
     // All nodes fail, and the long reads about that do not end.
     world.store.hold(StoreOp::RecentChanges);
-    world.store.hold(StoreOp::Placements);
+    world.store.hold(StoreOp::RepositoryStates);
     ["g1", "g2", "g3"].iter().for_each(|name| world.dies(name));
     wait::until("a verdict has changed", LIMIT, || world.supervisor.nodes().iter().all(|node| !node.is_healthy()))
         .await;

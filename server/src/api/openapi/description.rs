@@ -109,6 +109,8 @@ fn parameter(route: &Route, of: &Parameter) -> Value {
         Kind::Limit => json!({ "type": "integer", "format": "int32", "minimum": 1, "maximum": 1_000, "default": 100 }),
         Kind::Age => json!({ "type": "integer", "format": "int64", "minimum": 0 }),
         Kind::RepositoryState => reference("RepositoryState"),
+        Kind::RepositoryAccess => reference("RepositoryAccess"),
+        Kind::Boolean => json!({ "type": "boolean" }),
         Kind::IdempotencyKey => json!({ "type": "string", "minLength": 1, "maxLength": 200 }),
     };
     let place = match of.kind {

@@ -98,14 +98,20 @@ pub(crate) enum ChangeCommand {
         #[command(flatten)]
         how: How,
     },
-    /// Move all primaries off a node now, and keep them off
-    #[command(after_help = "Example: quorate drain g1 --for 2h --reason 'kernel update'")]
+    /// Move all primaries off a node now, and keep them off. Exits with 0 only if the node can be stopped
+    #[command(after_help = "Example: quorate drain g1 --wait --for 2h --reason 'kernel update'")]
     Drain {
         #[command(flatten)]
         nodes: NodesArguments,
         /// End by itself after this time; without it `undrain` ends it
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
         lasting: Option<Duration>,
+        /// Wait until the node can be stopped: until every repository keeps its write quorum and its last copy without it
+        #[arg(long)]
+        wait: bool,
+        /// Give up waiting after this time, and exit with 1. The node stays draining
+        #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10m", requires = "wait")]
+        wait_timeout: Duration,
         #[command(flatten)]
         how: How,
     },
@@ -322,6 +328,15 @@ impl Request {
         }
     }
 
+    /// Whether its report names a next command only if it has left something undone.
+    pub(super) fn may_stay_undone(&self) -> bool {
+        matches!(
+            self,
+            Request::Operation(OperationRequest { operation: Operation::Drain { .. } | Operation::Balance { .. }, .. })
+                | Request::Zone(ZoneRequest { operation: ZoneOperation::Drain { .. }, .. })
+        )
+    }
+
     /// The same request, to be carried out.
     pub(super) fn confirmed(self) -> Request {
         match self {
@@ -346,7 +361,7 @@ impl ChangeCommand {
             ChangeCommand::Zone { node: NodeArguments { node, virtual_storage }, zone, how, .. } => {
                 (ZoneOperation::Assign { node, virtual_storage, zone }, how)
             }
-            ChangeCommand::Drain { nodes: NodesArguments { zone: Some(zone), .. }, lasting, how } => {
+            ChangeCommand::Drain { nodes: NodesArguments { zone: Some(zone), .. }, lasting, how, .. } => {
                 (ZoneOperation::Drain { zone, for_ms: lasting.map(millis) }, how)
             }
             ChangeCommand::Undrain { nodes: NodesArguments { zone: Some(zone), .. }, how } => {
@@ -368,7 +383,7 @@ impl ChangeCommand {
             ChangeCommand::Switchover { repository, to, how } => {
                 (Operation::Switchover { repository: repository.into(), to }, how)
             }
-            ChangeCommand::Drain { nodes: NodesArguments { node, virtual_storage, .. }, lasting, how } => {
+            ChangeCommand::Drain { nodes: NodesArguments { node, virtual_storage, .. }, lasting, how, .. } => {
                 (Operation::Drain { node: node?, virtual_storage, for_ms: lasting.map(millis) }, how)
             }
             ChangeCommand::Undrain { nodes: NodesArguments { node, virtual_storage, .. }, how } => {

@@ -7,17 +7,17 @@ pub(super) use arguments::{ChangeCommand, How};
 
 use super::{
     Exit, Trouble,
-    arguments::Endangered,
     client::Client,
     import::import,
-    print::{Printer, Rows, decode, plain},
+    print::{Printer, Rows, decode, note, plain},
     read::{encoded, list_by_path, repeated},
 };
 use arguments::{ListArguments, RepoCommand, Request};
 use hyper::body::Bytes;
 use quorate_server::{
-    model::{Answer, FullStatus, ZoneOperation, ZoneRequest},
+    model::{Answer, FullStatus},
     operations::{Operation, OperationReport, OperationRequest, OperationState},
+    words::{duration, millis},
 };
 use std::{
     io::{IsTerminal, Write},
@@ -31,8 +31,14 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const BUSY_MAX: Duration = Duration::from_secs(10);
 /// Pause between two requests for the progress.
 const PAUSE: Duration = Duration::from_millis(200);
+/// Pause between two questions whether a node can be stopped, and the longest pause before a drain is repeated.
+const WAIT_PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 
 pub(super) async fn run(command: ChangeCommand, client: &Client, printer: &Printer) -> Result<Exit, Trouble> {
+    let wait = match command {
+        ChangeCommand::Drain { wait: true, wait_timeout, .. } => Some(wait_timeout),
+        _ => None,
+    };
     let (request, yes, dry_run) = match command {
         ChangeCommand::Repo { command: RepoCommand::Outdated(which) } => {
             return copies::outdated(which, client, printer).await;
@@ -54,16 +60,48 @@ pub(super) async fn run(command: ChangeCommand, client: &Client, printer: &Print
     if !yes {
         ask(&plan.text, &plan.details, client).await?;
     }
-    let request = request.confirmed();
-    let answer = submit(&request, client).await?;
+    let mut answer = submit(&request.clone().confirmed(), client).await?;
+    if let Some(limit) = wait {
+        answer = until_stoppable(&request, answer, limit, client).await?;
+    }
     let report = print(&request, &answer, printer)?;
-    // These two name a next command if they left something undone.
-    let moves = matches!(
-        request,
-        Request::Operation(OperationRequest { operation: Operation::Drain { .. } | Operation::Balance { .. }, .. })
-            | Request::Zone(ZoneRequest { operation: ZoneOperation::Drain { .. }, .. })
-    );
-    Ok(if moves && report.next.is_some() { Exit::Wrong } else { Exit::Well })
+    Ok(if request.may_stay_undone() && report.next.is_some() { Exit::Wrong } else { Exit::Well })
+}
+
+/// Repeats a drain until its nodes can be stopped, and returns the last report. In between it only asks for the plan, which is not
+/// recorded in the history. `answer`: the report of the first drain.
+async fn until_stoppable(
+    request: &Request,
+    mut answer: Bytes,
+    limit: Duration,
+    client: &Client,
+) -> Result<Bytes, Trouble> {
+    let report = |answer: &Bytes| decode::<Answer<OperationReport>>(answer).map(|answer| answer.data);
+    let (began, mut pause, lasts) = (Instant::now(), WAIT_PAUSES.0, duration(millis(limit)));
+    let left = || limit.saturating_sub(began.elapsed());
+    if let OperationReport { text, next: Some(_), .. } = report(&answer)? {
+        note(&format!("{text} Waiting for at most {lasts}."));
+    }
+    while report(&answer)?.next.is_some() {
+        if left().is_zero() {
+            note(&format!(
+                "gave up after {lasts}; --wait-timeout sets this limit. The drain goes on until `quorate undrain`."
+            ));
+            break;
+        }
+        sleep(pause.min(left())).await;
+        while !left().is_zero() {
+            match client.post(request.path(), request).await {
+                Ok(plan) if report(&plan)?.next.is_none() => break,
+                // Supervisors may be restarted meanwhile, too.
+                Err(trouble) if !trouble.retryable => return Err(trouble),
+                Ok(_) | Err(_) => sleep(WAIT_PAUSES.0.min(left())).await,
+            }
+        }
+        answer = submit(&request.clone().confirmed(), client).await?;
+        pause = (pause * 2).min(WAIT_PAUSES.1);
+    }
+    Ok(answer)
 }
 
 /// Asks for the plan, again while a supervisor is busy.
@@ -80,12 +118,9 @@ async fn plan(request: &Request, client: &Client) -> Result<Bytes, Trouble> {
 }
 
 async fn list(which: &ListArguments, client: &Client, printer: &Printer) -> Result<Exit, Trouble> {
-    let state = which.state.map(|state| match state {
-        Endangered::Unavailable => "unavailable".to_owned(),
-        Endangered::AtRisk => "at_risk".to_owned(),
-    });
-    let fields = [("pattern", &which.pattern), ("state", &state), ("primary", &which.primary), ("node", &which.node)];
+    let fields = [("pattern", &which.pattern), ("primary", &which.primary), ("node", &which.node)];
     let selection = fields.iter().filter_map(|(name, value)| Some(format!("&{name}={}", encoded(value.as_ref()?))));
+    let selection = selection.chain(which.state.map(|state| format!("&{}", state.query())));
     let (selection, nodes) = (selection.collect::<String>(), which.primary.iter().chain(&which.node));
     list_by_path(client, printer, &selection, nodes, which.virtual_storage.as_ref(), which.limit).await
 }

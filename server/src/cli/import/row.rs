@@ -39,7 +39,16 @@ const COLUMNS: [(Column, &[&str]); 13] = [
     // Of `quorate repo list`, and of the tables of Praefect and quorate.
     (
         Column::Ignored,
-        &["state", "healthy", "epoch", "primary_epoch", "facts_version", "verified_at", "verification_leased_until"],
+        &[
+            "state",
+            "availability",
+            "healthy",
+            "epoch",
+            "primary_epoch",
+            "facts_version",
+            "verified_at",
+            "verification_leased_until",
+        ],
     ),
 ];
 

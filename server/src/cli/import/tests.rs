@@ -122,6 +122,9 @@ fn outdated_replicas_of_repo_list_stay_outdated_in_every_format() {
         "repository\tstate\tprimary\tup_to_date\thealthy\toutdated\na b\tok\tg1\tg1\tg1\tg2\n".to_owned(),
         format!("{header}a b         at risk      g1       g1          g1       g2\n"),
         format!("{header}a b         unavailable  g1       g1\n"),
+        object.replace('}', r#","availability":{"access":"writable","learners":["g3"]}}"#),
+        "repository\tstate\tprimary\tup_to_date\thealthy\toutdated\tnotes\na b\treadable only\tg1\tg1\tg1\tg2\tlearner: g3\n".to_owned(),
+        format!("{}  NOTES\na b         readable only  g1       g1          g1       g2        learner: g3\n", header.trim_end()),
         // A later page, with other widths.
         format!("{header}a b     ok     g1       g1          g1       g2\n"),
     ] {
@@ -133,6 +136,10 @@ fn outdated_replicas_of_repo_list_stay_outdated_in_every_format() {
     );
     refused(
         &format!("{header}a           unavailable  g1                            g1 g2\n"),
+        &["no up-to-date replica"],
+    );
+    refused(
+        &format!("{header}a           unavailable  g1                            g1 g2     removed: g3\n"),
         &["no up-to-date replica"],
     );
     refused(&format!("{header}a           ok           g1       g1          g1\nwrapped\n"), &["line 3", "-o tsv"]);

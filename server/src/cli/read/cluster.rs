@@ -9,7 +9,7 @@ use super::{
 };
 use hyper::body::Bytes;
 use quorate_server::{
-    model::{Answer, FullNode, Supervisor, SupervisorState, Verdict, WhatIf},
+    model::{Answer, FullNode, FullWhatIf, Supervisor, SupervisorState, Verdict},
     words::{count, duration},
 };
 
@@ -108,19 +108,29 @@ pub(super) fn supervisors(answer: &Bytes, printer: &Printer) -> Result<Exit, Tro
 }
 
 pub(super) fn what_if(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
-    let row = |one: &WhatIf| {
+    let row = |FullWhatIf { what_if: one, readable_only, under_replicated, .. }: &FullWhatIf| {
         let moves = one.moves.iter().map(|to| format!("{} to {}", printer.number(to.repositories), to.to));
         vec![
             one.virtual_storage.clone(),
             one.storage.clone(),
-            printer.number(one.unavailable),
+            printer.number(one.unavailable.saturating_sub(*readable_only)),
             printer.number(one.primaries),
             moves.collect::<Vec<_>>().join(", "),
+            printer.number(*readable_only),
+            printer.number(*under_replicated),
         ]
     };
-    let header = vec!["VIRTUAL STORAGE", "IF THIS FAILS", "BECOME UNAVAILABLE", "PRIMARIES", "WOULD MOVE"];
-    let rows = |answer: &Answer<Vec<WhatIf>>| Rows { header, rows: answer.data.iter().map(row).collect() };
+    let header = vec![
+        "VIRTUAL STORAGE",
+        "IF THIS FAILS",
+        "BECOME UNAVAILABLE",
+        "PRIMARIES",
+        "WOULD MOVE",
+        "BECOME READABLE ONLY",
+        "BECOME UNDER-REPLICATED",
+    ];
+    let rows = |answer: &Answer<Vec<FullWhatIf>>| Rows { header, rows: answer.data.iter().map(row).collect() };
     let none = || "No node is healthy, so no other one can fail.\n".to_owned();
     let answer = printer.answer(answer, rows, |_, table| if table.is_empty() { none() } else { table })?;
-    Ok(if answer.data.iter().all(|one| one.unavailable == 0) { Exit::Well } else { Exit::Wrong })
+    Ok(if answer.data.iter().all(|one| one.what_if.unavailable == 0) { Exit::Well } else { Exit::Wrong })
 }

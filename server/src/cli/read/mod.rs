@@ -100,7 +100,7 @@ async fn read(command: &Command, client: &Client, printer: &Printer) -> Result<E
             history::changes(&of, wanted, client, printer).await
         }
         Command::Dataloss { state, virtual_storage, .. } => {
-            repositories::dataloss(client, printer, (*state).into(), virtual_storage.clone()).await
+            repositories::dataloss(client, printer, *state, virtual_storage.clone()).await
         }
         Command::WhatIf { node, zone, .. } => {
             let of = |name: &str, value: &String| format!("?{name}={}", encoded(value));

@@ -29,13 +29,7 @@ pub(super) async fn direct(file: &Path, printer: &Printer) -> Result<Exit, Troub
     let state = quorate_server::direct::read_all(&config).await;
     let Answer { v, from, source, age_ms, data } =
         state.map_err(|error| Trouble::new(Exit::Wrong, error.to_string()))?;
-    let answer = serde_json::to_vec(&Answer {
-        v,
-        from,
-        source,
-        age_ms,
-        data: FullStatus::new(data.overview.status, data.cluster),
-    });
+    let answer = serde_json::to_vec(&Answer { v, from, source, age_ms, data: data.status() });
     print_status(&answer.map_err(|error| Trouble::new(Exit::Wrong, error.to_string()))?.into(), printer)
 }
 
@@ -56,7 +50,7 @@ fn print_status(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
             .collect(),
     };
     let text = |answer: &Answer<FullStatus>, _| {
-        let FullStatus { status, cluster, .. } = &answer.data;
+        let FullStatus { status, cluster, write_quorum, .. } = &answer.data;
         let name = cluster.as_ref().map(|name| format!("{}: ", plain(name))).unwrap_or_default();
         let mut text = format!("{name}{}\n", plain(&status.headline));
         for problem in &status.problems {
@@ -67,13 +61,18 @@ fn print_status(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
             status.database_ms.map_or_else(|| "does not answer".to_owned(), |latency| format!("{latency} ms"));
         let counted = status.repositories.as_ref().filter(|counted| counted.age_ms >= OLD_COUNTS_MS);
         let counted = counted.map(|counted| format!("repositories counted {} ago · ", duration(counted.age_ms)));
+        let quorum = write_quorum.as_ref().map(|assumed| {
+            let by = if assumed.routers.is_empty() { "setting" } else { "routers" };
+            format!("write quorum {} ({by}) · ", plain(&assumed.quorums.join(" and ")))
+        });
         text + &format!(
-            "nodes {} of {} healthy · supervisors {} of {} voting · database {database} · automatic failover {} · {}{}\n",
+            "nodes {} of {} healthy · supervisors {} of {} voting · database {database} · automatic failover {} · {}{}{}\n",
             status.nodes_healthy,
             status.nodes,
             status.supervisors_voting,
             status.supervisors,
             if status.failover { "on" } else { "off" },
+            quorum.unwrap_or_default(),
             counted.unwrap_or_default(),
             origin(answer),
         )

@@ -6,28 +6,35 @@ use crate::cli::{
     print::{plain, text_of_cell},
 };
 
-const TSV_HEADER: &str = "repository\tstate\tprimary\tup_to_date\thealthy\toutdated";
-const TABLE_HEADER: [&str; 8] = ["REPOSITORY", "STATE", "PRIMARY", "UP", "TO", "DATE", "HEALTHY", "OUTDATED"];
+/// Earlier versions lack the last column of both headers.
+const TSV_HEADER: &str = "repository\tstate\tprimary\tup_to_date\thealthy\toutdated\tnotes";
+const TABLE_HEADER: [&str; 9] = ["REPOSITORY", "STATE", "PRIMARY", "UP", "TO", "DATE", "HEALTHY", "OUTDATED", "NOTES"];
 /// The whole output for an empty list.
 const EMPTY: &str = "There is no such repository.";
-const STATES: [&str; 3] = ["  ok  ", "  at risk  ", "  unavailable  "];
+const STATES: [&str; 4] = ["  ok  ", "  at risk  ", "  unavailable  ", "  readable only  "];
+/// How the notes begin.
+const NOTES: [&str; 4] = ["under-replicated: ", "learner: ", "unassigned: ", "removed: "];
 /// Maximum distance from the state to the primary: the longest state and the padding.
-const PRIMARY_MAX: usize = 13;
-/// Minimum distance from an unavailable state to the outdated replicas, with the headers of the columns in between.
-const OUTDATED_MIN: usize = PRIMARY_MAX + 9 + 12 + 9;
+const PRIMARY_MAX: usize = 15;
+/// Minimum distance from an unavailable state to the outdated replicas: that state, and the headers of the columns in between.
+const OUTDATED_MIN: usize = 13 + 9 + 12 + 9;
 
-fn is_table_header(text: &str) -> bool {
-    text.split_whitespace().eq(TABLE_HEADER) && !text.contains('\t')
+/// Whether a line is the header of either format, or says that there are no rows.
+fn is_header(text: &str) -> bool {
+    if text.contains('\t') {
+        return matches!(TSV_HEADER.strip_prefix(text), Some("" | "\tnotes"));
+    }
+    let words = text.split_whitespace();
+    text == EMPTY || words.clone().eq(TABLE_HEADER) || words.chain(["NOTES"]).eq(TABLE_HEADER)
 }
 
 pub(super) fn is_own(lines: &[Line<'_>]) -> bool {
-    lines.first().is_some_and(|(_, text)| [TSV_HEADER, EMPTY].contains(text) || is_table_header(text))
+    lines.first().is_some_and(|(_, text)| is_header(text))
 }
 
 pub(super) fn read(lines: &[Line<'_>], list: &mut List) -> Result<(), String> {
     // The outputs of several commands may follow each other.
-    let is_row = |(_, text): &&Line<'_>| ![TSV_HEADER, EMPTY].contains(text) && !is_table_header(text);
-    for &(line, text) in lines.iter().filter(is_row) {
+    for &(line, text) in lines.iter().filter(|(_, text)| !is_header(text)) {
         let cells = if text.contains('\t') { of_tsv(text) } else { of_table(text) };
         let [path, primary, up_to_date] = cells.ok_or_else(|| {
             format!("line {line} is no whole row of `quorate repo list`: export the list again with -o tsv or -o jsonl")
@@ -47,7 +54,7 @@ type Cells = [String; 3];
 fn of_tsv(text: &str) -> Option<Cells> {
     match text.split('\t').collect::<Vec<_>>().as_slice() {
         // Editors remove tabs at the end of a line.
-        [path, state, primary, up_to_date, rest @ ..] if rest.len() <= 2 && STATES.map(str::trim).contains(state) => {
+        [path, state, primary, up_to_date, rest @ ..] if rest.len() <= 3 && STATES.map(str::trim).contains(state) => {
             Some([path, primary, up_to_date].map(|cell| text_of_cell(unescaped(cell))))
         }
         _ => None,
@@ -67,6 +74,7 @@ fn of_table(text: &str) -> Option<Cells> {
         }
         distance += part.chars().count() + 2;
     }
+    cells.pop_if(|(_, last)| NOTES.iter().any(|note| last.starts_with(note)));
     let mut cells = cells.into_iter().skip(1).peekable();
     let primary = cells.next_if(|(distance, _)| *distance <= PRIMARY_MAX);
     let (next, is_last) = (cells.next(), cells.peek().is_none());
