@@ -2,6 +2,8 @@
 
 #[path = "api/answers.rs"]
 mod answers;
+#[path = "api/availability.rs"]
+mod availability;
 #[path = "api/copies.rs"]
 mod copies;
 #[path = "api/history.rs"]
@@ -151,9 +153,9 @@ async fn without_clients_the_api_reads_no_database() {
     };
     // A read that the last request asked for may still follow. Then there are none for a while.
     let is_quiet = async || {
-        let counted = calls(StoreOp::Placements);
+        let counted = calls(StoreOp::RepositoryStates);
         beats(10).await;
-        calls(StoreOp::Placements) == counted
+        calls(StoreOp::RepositoryStates) == counted
     };
     wait::until_async("no repositories are counted during ten heartbeats", LIMIT, is_quiet).await;
 }

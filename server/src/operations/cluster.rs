@@ -8,7 +8,7 @@ use crate::{
     api::{Refusal, target},
     words::{duration, millis, parse_duration},
 };
-use quorate::rules::{ids::SupervisorName, labels::LabelChange, settings::Settings};
+use quorate::rules::{ids::SupervisorName, labels::LabelChange, quorum::WriteQuorum, settings::Settings};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -76,6 +76,8 @@ pub(super) fn repair<C: Clone + Send + Sync + 'static>(context: Context<C>) -> P
 /// The name of the cluster and the preferred zone are set like settings.
 const CLUSTER_NAME: &str = "cluster_name";
 const PREFERRED_ZONE: &str = "preferred_zone";
+/// The write quorum that reports assume while no router runs.
+const WRITE_QUORUM: &str = "write_quorum";
 
 /// A change of one of these names. `null` removes it.
 fn label(field: &str, value: &Value) -> Result<LabelChange, Refusal> {
@@ -102,7 +104,7 @@ fn listed(settings: &Settings) -> Result<serde_json::Map<String, Value>, Refusal
     }
 }
 
-pub(super) fn settings<C: Clone + Send + Sync + 'static>(
+pub(super) async fn settings<C: Clone + Send + Sync + 'static>(
     context: Context<C>,
     set: BTreeMap<String, Value>,
 ) -> Result<Prepared, Refusal> {
@@ -111,16 +113,31 @@ pub(super) fn settings<C: Clone + Send + Sync + 'static>(
     let mut all = listed(&current)?;
     let labels = supervisor.labels();
     let names = [(CLUSTER_NAME, json!(labels.name)), (PREFERRED_ZONE, json!(labels.preferred_zone))];
+    let demands = match supervisor.write_demands().await {
+        // The other settings are in memory.
+        Err(_) if !set.contains_key(WRITE_QUORUM) => None,
+        read => Some(read?),
+    };
     if set.is_empty() {
         let listed = names.iter().map(|(name, value)| (*name, value));
         let listed = listed.chain(all.iter().map(|(name, value)| (name.as_str(), value)));
-        let details = listed.map(|(name, value)| format!("{name} = {value}")).collect();
+        let quorum = demands.map(|demands| format!("{WRITE_QUORUM} = {}", demands.without_routers()));
+        let details = listed.map(|(name, value)| format!("{name} = {value}")).chain(quorum).collect();
         return Ok(
             Prepared::nothing("The settings of the cluster, times in milliseconds:".to_owned()).with_details(details)
         );
     }
-    let (mut details, mut renamed) = (Vec::new(), Vec::new());
+    let (mut details, mut renamed, mut quorum) = (Vec::new(), Vec::new(), None);
     for (name, value) in set {
+        if let Some(demands) = demands.as_ref().filter(|_| name == WRITE_QUORUM) {
+            let wanted: WriteQuorum = parsed(&name, &value.as_str().map_or_else(|| value.to_string(), str::to_owned))?;
+            if wanted != demands.without_routers() {
+                let unused = if demands.routers.is_empty() { "" } else { " (unused while routers run)" };
+                details.push(format!("{name}: {} → {wanted}{unused}", demands.without_routers()));
+                quorum = Some(wanted);
+            }
+            continue;
+        }
         if let Some((_, known)) = names.iter().find(|(known, _)| *known == name) {
             if *known != value {
                 let change = label(&name, &value)?;
@@ -134,7 +151,7 @@ pub(super) fn settings<C: Clone + Send + Sync + 'static>(
             }
             continue;
         }
-        let names = [CLUSTER_NAME, PREFERRED_ZONE].into_iter().chain(all.keys().map(String::as_str));
+        let names = [CLUSTER_NAME, PREFERRED_ZONE, WRITE_QUORUM].into_iter().chain(all.keys().map(String::as_str));
         let names = names.collect::<Vec<_>>().join(", ");
         let Some(known) = all.get_mut(&name) else {
             return Err(Refusal::invalid(format!("setting {name:?} does not exist: there are {names}")));
@@ -160,6 +177,9 @@ pub(super) fn settings<C: Clone + Send + Sync + 'static>(
     let work = async move {
         for change in &renamed {
             supervisor.label_set(change).await?;
+        }
+        if let Some(quorum) = quorum {
+            supervisor.write_quorum_set(quorum).await?;
         }
         if supervisor.settings() != wanted {
             supervisor.settings_update(&wanted).await?;

@@ -1,6 +1,6 @@
 //! Plans operations, and carries them out on a thread of their own, once for each id.
 
-use super::{Operation, OperationReport, OperationState, Request, cluster, primaries, repositories};
+use super::{Operation, OperationReport, OperationState, Request, cluster, drain, primaries, repositories};
 use crate::{access::Caller, api::Refusal, background::Background, observer::Observer};
 use actix_web::{ResponseError, http::StatusCode};
 use futures_util::future::BoxFuture;
@@ -209,10 +209,10 @@ pub(super) async fn prepare<C: Clone + Send + Sync + 'static>(
     match operation {
         Operation::Switchover { repository, to } => primaries::switchover(context, &repository, &to).await,
         Operation::Drain { node, virtual_storage, for_ms } => {
-            primaries::drain(context, &node, virtual_storage.as_deref(), for_ms).await
+            drain::drain(context, &node, virtual_storage.as_deref(), for_ms).await
         }
         Operation::Undrain { node, virtual_storage } => {
-            primaries::undrain(context, &node, virtual_storage.as_deref()).await
+            drain::undrain(context, &node, virtual_storage.as_deref()).await
         }
         Operation::Pause { for_ms } => primaries::pause(context, for_ms),
         Operation::Resume => primaries::resume(context).await,
@@ -224,7 +224,7 @@ pub(super) async fn prepare<C: Clone + Send + Sync + 'static>(
             cluster::clear_penalty(context, &node, virtual_storage.as_deref())
         }
         Operation::Repair => Ok(cluster::repair(context)),
-        Operation::Settings { set } => cluster::settings(context, set),
+        Operation::Settings { set } => cluster::settings(context, set).await,
         Operation::RemoveSupervisor { name } => cluster::remove_supervisor(context, &name).await,
         Operation::ReplicationFactor { repository, factor } => {
             repositories::replication_factor(context, &repository, factor).await

@@ -3,6 +3,7 @@
 //! Each operation is prepared first, which changes nothing and says what would happen, and then carried out.
 
 mod cluster;
+mod drain;
 mod history;
 mod jobs;
 mod primaries;
@@ -206,7 +207,7 @@ pub struct OperationReport {
     pub after: Option<String>,
     /// The new epoch, if one repository got one.
     pub epoch: Option<String>,
-    /// The next command to type.
+    /// The next command to type. A drain and its plan name one exactly if the nodes cannot be stopped yet.
     pub next: Option<String>,
 }
 

@@ -1,8 +1,8 @@
 //! Operations on zones.
 
 use super::{
+    drain::{Drained, drain_all, undrain_all},
     jobs::{Context, Prepared, done, parsed},
-    primaries::{Drained, drain_all, undrain_all},
 };
 use crate::{
     api::{Refusal, target},

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 impl World {
     /// Acknowledges a write that only these nodes have.
-    async fn write(&self, path: &str, storages: &[&str]) {
+    pub(super) async fn write(&self, path: &str, storages: &[&str]) {
         let target = Target::Path("v".parse().unwrap(), path.parse().unwrap());
         let primary = self.supervisor.primary(&target).await.unwrap();
         let storages: BTreeSet<_> = storages.iter().map(|name| name.parse().unwrap()).collect();

@@ -91,8 +91,8 @@ fn a_zone_is_asked_about_and_drained_as_a_whole() {
     assert!(code == 2 && errors.contains("there are a, b"), "{code}: {errors}");
     until("all primaries are elsewhere", || {
         let (code, said, errors) = cluster.ask(&["drain", "--zone", "a", "--yes"]);
-        assert!([0, 1].contains(&code), "{said}{errors}");
-        code == 0
+        assert_eq!(code, 1, "one of three nodes is no write quorum: {said}{errors}");
+        said.contains("is primary of nothing, but do not stop Zone a (g1, g2) yet")
     });
     let primaries = well(&cluster, &["repo", "list", "--primary", "g1", "-o", "tsv"]);
     assert!(!primaries.contains(".git"), "{primaries}");

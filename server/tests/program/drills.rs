@@ -18,15 +18,29 @@ fn well(cluster: &Cluster, arguments: &[&str]) -> String {
     said
 }
 
-/// Moves all primaries off a node. The other replicas of the busy repository may have missed a write when it is asked for the
-/// first time.
+/// Moves all primaries off a node, and waits until the other replicas of the busy repository have caught up.
 fn drain(cluster: &Cluster, node: &str) {
-    until("the node can be stopped", || {
-        let arguments = ["drain", node, "--for", "5m", "--reason", "kernel update", "--yes"];
-        let (code, said, errors) = cluster.ask(&arguments);
-        assert_eq!(code, i32::from(said.contains("do not stop")), "{said}{errors}");
-        code == 0
+    let arguments =
+        ["drain", node, "--wait", "--wait-timeout", "1m", "--for", "5m", "--reason", "kernel update", "--yes"];
+    let said = well(cluster, &arguments);
+    assert!(said.contains("can be stopped"), "{said}");
+}
+
+#[test]
+fn a_drain_waits_until_the_node_is_not_needed_for_a_write_quorum() {
+    let cluster = Cluster::start();
+    until("the status assumes a majority", || cluster.ask(&["status"]).1.contains("write quorum majority"));
+    assert_eq!(cluster.run(&["dev", "kill", "g3"]).0, 0);
+    until("g3 is down", || cluster.ask(&["node", "g3"]).0 == 1);
+    let (code, said, errors) = cluster.ask(&["drain", "g2", "--wait", "--wait-timeout", "1s", "--yes"]);
+    assert!(code == 1 && said.contains("do not stop g2 yet") && said.contains("g3 is down"), "{said}{errors}");
+    assert!(errors.contains("gave up after 1s"), "{errors}");
+    thread::scope(|scope| {
+        scope.spawn(|| drain(&cluster, "g2"));
+        until("the drain has begun", || well(&cluster, &["history"]).contains("kernel update"));
+        assert_eq!(cluster.run(&["dev", "restart", "g3"]).0, 0);
     });
+    assert_eq!(cluster.interrupt(), Some(0));
 }
 
 #[test]
