@@ -16,16 +16,36 @@ groups:
           description: "See what is affected: `quorate status`. Then follow docs/restoring.md."
 
       - alert: QuorateRepositoriesUnavailable
-        expr: max by (job, virtual_storage) (gitaly_praefect_unavailable_repositories) > 0
+        # Praefect's metric lacks those that have a replica and get no primary. Earlier versions have only that one.
+        expr: |
+          max by (job, virtual_storage) (quorate_repositories{access="unavailable"}) > 0
+            or max by (job, virtual_storage) (gitaly_praefect_unavailable_repositories) > 0
         # A failover ends earlier.
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} repositories of {{ $labels.virtual_storage }} have no healthy, up-to-date replica."
+          summary: "{{ $value }} repositories of {{ $labels.virtual_storage }} can be neither read nor written."
           description: "List them, with what would help: `quorate dataloss`. For one of them: `quorate explain REPO`."
 
+      - alert: QuorateRepositoriesReadableOnly
+        expr: max by (job, virtual_storage) (quorate_repositories{access="readable_only"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} repositories of {{ $labels.virtual_storage }} cannot be written: no write quorum, or no primary."
+          description: "See why: `quorate status`. List them: `quorate dataloss --state readable-only`."
+
+      - alert: QuorateRepositoriesUnderReplicated
+        expr: max by (job, virtual_storage) (last_over_time(quorate_repositories_under_replicated[5m])) > 0
+        # A node that was restarted has caught up by then.
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} repositories of {{ $labels.virtual_storage }} have fewer copies than they should."
+          description: "List them: `quorate dataloss --state under-replicated`. For one of them: `quorate explain REPO`."
+
       - alert: QuorateRepositoriesNotCounted
-        # The metric is absent if the count failed, so that the alert above cannot fire.
+        # The metric is absent if the count failed, so that the alerts above cannot fire.
         expr: |
           count by (job, virtual_storage) (last_over_time(quorate_node_verdict[5m]))
             unless count by (job, virtual_storage) (last_over_time(gitaly_praefect_unavailable_repositories[5m]))

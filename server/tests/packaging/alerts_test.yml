@@ -52,7 +52,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: q, virtual_storage: default}
             exp_annotations:
-              summary: 12 repositories of default have no healthy, up-to-date replica.
+              summary: 12 repositories of default can be neither read nor written.
               description: "List them, with what would help: `quorate dataloss`. For one of them: `quorate explain REPO`."
 
   - name: the first event of a counter is reported, and the count of unavailable repositories may be absent
@@ -101,3 +101,19 @@ tests:
           - {labels: '{alertname="QuorateNodeMisconfigured"}', value: 1}
           - {labels: '{alertname="QuorateNodeUndecided"}', value: 1}
           - {labels: '{alertname="QuorateSupervisorRecused"}', value: 1}
+
+  - name: repositories lack copies, and later their write quorum
+    interval: 1m
+    input_series:
+      - {series: 'quorate_consensus_revision{job="q",instance="s1"}', values: 7x60}
+      - {series: 'quorate_repositories{job="q",instance="s1",virtual_storage="default",access="writable"}', values: 32x40 4x19}
+      - {series: 'quorate_repositories{job="q",instance="s1",virtual_storage="default",access="readable_only"}', values: 0x40 28x19}
+      - {series: 'quorate_repositories{job="q",instance="s1",virtual_storage="default",access="unavailable"}', values: 0x60}
+      - {series: 'quorate_repositories_under_replicated{job="q",instance="s1",virtual_storage="default"}', values: 28x60}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 20m, exp_samples: []}
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples:
+          - {labels: '{alertname="QuorateRepositoriesReadableOnly",severity="critical"}', value: 1}
+          - {labels: '{alertname="QuorateRepositoriesUnderReplicated",severity="warning"}', value: 1}
