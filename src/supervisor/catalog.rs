@@ -181,7 +181,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         &self,
         after: Option<RepositoryId>,
         limit: usize,
-        wanted: impl Fn(&RepositoryState) -> bool,
+        wanted: impl FnMut(&RepositoryState) -> bool,
     ) -> Result<Option<Vec<RepositoryId>>, Error> {
         let is_indexed = self.refresh_catalog().await?;
         Ok(is_indexed.then(|| self.inner.catalog.index.borrow().find(after, limit, wanted)))

@@ -98,16 +98,20 @@ impl Filter {
         !self.asks_for_access() && self.primary.is_none() && self.node.is_none()
     }
 
-    fn finds(&self, state: &inspection::RepositoryState, conditions: &Conditions) -> bool {
+    /// Says for each state whether it is wanted.
+    fn finder(&self, conditions: &Conditions) -> impl FnMut(&inspection::RepositoryState) -> bool {
         let accepts = |found: Assessment| {
             self.state.is_none_or(|worst| state_of(&found) <= worst)
                 && self.access.is_none_or(|access| access == found.access.into())
                 && self.under_replicated.is_none_or(|wanted| wanted == found.is_under_replicated)
         };
-        state.virtual_storage == self.of
-            && self.primary.as_ref().is_none_or(|primary| state.primary.as_ref() == Some(primary))
-            && self.node.as_ref().is_none_or(|node| state.is_on(node))
-            && (!self.asks_for_access() || accepts(conditions.assess(state)))
+        let mut assess = conditions.assessor();
+        move |state| {
+            state.virtual_storage == self.of
+                && self.primary.as_ref().is_none_or(|primary| state.primary.as_ref() == Some(primary))
+                && self.node.as_ref().is_none_or(|node| state.is_on(node))
+                && (!self.asks_for_access() || accepts(assess(state)))
+        }
     }
 
     /// Those of these repositories that are still wanted, as they are now.
@@ -118,13 +122,14 @@ impl Filter {
         listed: &[ListedRepository],
     ) -> Result<Vec<FullRepository>, Error> {
         let mut states = at.repository_states_of(&listed.iter().map(|one| one.repository).collect()).await?;
+        let mut finds = self.finder(conditions);
         let shown = |one: &ListedRepository| {
             let state = states.remove(&one.repository).unwrap_or_else(|| {
                 let up_to_date = one.placement(&self.of).up_to_date;
                 let others = one.replicas.keys().filter(|storage| !up_to_date.contains(*storage)).cloned().collect();
                 inspection::RepositoryState::new(self.of.clone(), one.primary.clone(), up_to_date, others)
             });
-            self.finds(&state, conditions).then(|| repository(one, &state, conditions))
+            finds(&state).then(|| repository(one, &state, conditions))
         };
         Ok(listed.iter().filter_map(shown).collect())
     }
@@ -152,7 +157,7 @@ pub(super) async fn by_id<C: Clone + Send + Sync + 'static>(
     let filter = Filter { state, access, under_replicated, ..filter };
     api.read(move |at| async move {
         let conditions = at.conditions().await?;
-        match at.repositories_in_state(after, limit, |state| filter.finds(state, &conditions)).await? {
+        match at.repositories_in_state(after, limit, filter.finder(&conditions)).await? {
             Some(ids) => {
                 let next = ids.last().filter(|_| ids.len() == limit).map(|last| last.0);
                 let listed = at.repositories_by_id(&ids.into_iter().collect()).await?;
@@ -217,7 +222,7 @@ async fn find<C: Clone + Send + Sync + 'static>(
     let (began, conditions) = (Instant::now(), at.conditions().await?);
     let mut repositories = Vec::new();
     if !filter.is_for_all() {
-        let found = at.repositories_in_state(None, SORTED_MAX + 1, |state| filter.finds(state, &conditions)).await?;
+        let found = at.repositories_in_state(None, SORTED_MAX + 1, filter.finder(&conditions)).await?;
         if found.as_ref().is_some_and(Vec::is_empty) {
             return Ok(FullPage { repositories, next: None });
         }

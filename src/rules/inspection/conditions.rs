@@ -9,6 +9,7 @@ use crate::rules::{
     settings::{Settings, WithoutCandidate},
 };
 use std::{
+    cell::OnceCell,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
@@ -191,10 +192,21 @@ impl Conditions {
         self.subject(state).assess(|_| false)
     }
 
+    /// Like [`Conditions::assess`], and faster for many states.
+    pub fn assessor(&self) -> impl FnMut(&RepositoryState) -> Assessment {
+        let mut intact = BTreeMap::new();
+        move |state| {
+            let subject = self.subject(state);
+            let assess = || subject.assess(|_| false);
+            subject.intact_size().map_or_else(assess, |size| *intact.entry(size).or_insert_with(assess))
+        }
+    }
+
     /// The storages that have or should have a replica of a repository in this state.
     #[must_use]
     pub fn roles(&self, state: &RepositoryState) -> BTreeMap<Storage, ReplicaRole> {
-        let Subject { nodes, replicas, .. } = self.subject(state);
+        let subject = self.subject(state);
+        let (nodes, (replicas, _)) = (subject.nodes, subject.replicas());
         let hosts: BTreeSet<&Storage> = replicas.hosts().collect();
         let role = |storage: &Storage| match hosts.contains(storage) {
             false if nodes.configured.contains(storage) => ReplicaRole::Unassigned,
@@ -209,9 +221,7 @@ impl Conditions {
 
     pub(super) fn subject<'a>(&'a self, state: &'a RepositoryState) -> Subject<'a> {
         let nodes = self.nodes.get(&state.virtual_storage).unwrap_or(NO_NODES);
-        let recorded = state.recorded();
-        let replicas = ReplicaSet::new(&nodes.configured, state.assigned.as_ref().unwrap_or(&recorded), &recorded);
-        Subject { conditions: self, nodes, state, quorum: self.demands.strictest(&replicas), replicas }
+        Subject { conditions: self, nodes, state, replicas: OnceCell::new() }
     }
 }
 
@@ -219,12 +229,32 @@ impl Conditions {
 pub(super) struct Subject<'a> {
     conditions: &'a Conditions,
     nodes: &'a Nodes,
-    pub(super) state: &'a RepositoryState,
-    replicas: ReplicaSet,
-    quorum: WriteQuorum,
+    state: &'a RepositoryState,
+    replicas: OnceCell<(ReplicaSet, WriteQuorum)>,
 }
 
 impl Subject<'_> {
+    fn replicas(&self) -> &(ReplicaSet, WriteQuorum) {
+        self.replicas.get_or_init(|| {
+            let recorded = self.state.recorded();
+            let assigned = self.state.assigned.as_ref().unwrap_or(&recorded);
+            let replicas = ReplicaSet::new(&self.nodes.configured, assigned, &recorded);
+            let quorum = self.conditions.demands.strictest(&replicas);
+            (replicas, quorum)
+        })
+    }
+
+    /// The number of replicas, if exactly these are assigned, each could be primary, and one is. Such repositories differ only in the
+    /// names of their storages, so one assessment serves all of a size. They are most of the states in a large cluster.
+    pub(super) fn intact_size(&self) -> Option<usize> {
+        let RepositoryState { primary, up_to_date, others, assigned, .. } = self.state;
+        let is_intact = assigned.is_none()
+            && others.is_empty()
+            && primary.as_ref().is_some_and(|primary| up_to_date.contains(primary))
+            && self.candidates(|_| false).count() == up_to_date.len();
+        is_intact.then_some(up_to_date.len())
+    }
+
     /// The up-to-date replicas whose nodes have this verdict.
     fn up_to_date(&self, wanted: Verdict) -> impl Iterator<Item = (&Storage, StorageAttributes)> {
         self.state.up_to_date.iter().filter_map(move |storage| {
@@ -244,8 +274,9 @@ impl Subject<'_> {
 
     /// The replicas of which one takes over from a failed primary. Penalties and the preferred zone are left out.
     pub(super) fn successors(&self, fails: impl Fn(&Storage) -> bool) -> Vec<&Storage> {
-        let best = self.candidates(&fails).map(|(_, rank)| rank).min().filter(|_| self.conditions.fails_over());
-        self.candidates(&fails).filter(|(_, rank)| Some(*rank) == best).map(|(storage, _)| storage).collect()
+        let candidates: Vec<_> = self.candidates(fails).collect();
+        let best = candidates.iter().map(|(_, rank)| *rank).min().filter(|_| self.conditions.fails_over());
+        candidates.into_iter().filter(|(_, rank)| Some(*rank) == best).map(|(storage, _)| storage).collect()
     }
 
     /// Why the repository has no primary that can be written to, and gets none.
@@ -269,7 +300,7 @@ impl Subject<'_> {
 
     /// `fails`: whether a storage counts as down, whatever its verdict.
     pub(super) fn assess(&self, fails: impl Fn(&Storage) -> bool) -> Assessment {
-        let Subject { conditions, replicas, quorum, .. } = self;
+        let (conditions, (replicas, quorum)) = (self.conditions, self.replicas());
         let ready = self.up_to_date(Verdict::Healthy).map(|(storage, _)| storage).filter(|storage| !fails(storage));
         let ready: BTreeSet<Storage> = ready.cloned().collect();
         let leaderless = self.without_primary(&ready, fails);

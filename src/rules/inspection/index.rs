@@ -224,7 +224,7 @@ impl RepositoryIndex {
         &self,
         after: Option<RepositoryId>,
         limit: usize,
-        wanted: impl Fn(&RepositoryState) -> bool,
+        mut wanted: impl FnMut(&RepositoryState) -> bool,
     ) -> Vec<RepositoryId> {
         let mut is_wanted = vec![false; self.counts.len()];
         for (state, number) in &self.states {

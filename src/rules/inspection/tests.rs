@@ -127,11 +127,17 @@ fn a_forecast_equals_the_counts_after_the_failure() {
         (state("2", "2", "13", ""), 100),
         (state("3", "3", "", "3"), 1_000),
         (state("1", "2", "1", "12"), 10_000),
+        // Intact ones share their assessments.
+        (state("1", "12", "", "12"), 100_000),
+        (state("3", "23", "", "23"), 1_000_000),
+        (state("", "13", "", "13"), 10_000_000),
+        (state("1", "1", "", "1"), 100_000_000),
     ];
     for (letters, elections) in [("+++", All), ("++-", All), ("+00", All), ("+++", Planned)] {
         let mut conditions = cluster(letters);
         conditions.elections = elections;
-        let before = conditions.counts(&states);
+        let (before, mut assess) = (conditions.counts(&states), conditions.assessor());
+        assert!(states.iter().all(|(state, _)| assess(state) == conditions.assess(state)));
         for (node, impact) in conditions.impacts(&states) {
             let failing = [node].into();
             assert_eq!(impact, conditions.impact(&failing, &states));

@@ -1,6 +1,6 @@
 //! Sums over all repositories: what clients can do now, and what failed or stopped nodes would change.
 
-use super::{Assessment, Conditions, Elections, Obstacle, RepositoryState, conditions::Subject, placements::spread};
+use super::{Assessment, Conditions, Elections, Obstacle, RepositoryState, placements::spread};
 use crate::rules::{
     health::Verdict,
     ids::{NodeId, Storage},
@@ -75,13 +75,6 @@ impl Impact {
         add(&mut self.primaries, repositories, true);
         spread(&mut self.moves, successors, repositories);
     }
-
-    fn add_failure(&mut self, of: &Subject<'_>, before: &Assessment, fails: impl Fn(&Storage) -> bool, many: u64) {
-        self.add_change(before, &of.assess(&fails), many);
-        if of.state.primary.as_ref().is_some_and(&fails) {
-            self.add_primaries(&of.successors(fails), many);
-        }
-    }
 }
 
 /// Whether a storage of a repository is among these nodes.
@@ -98,9 +91,9 @@ impl Conditions {
     /// Counts repositories by what clients can do with them.
     #[must_use]
     pub fn counts<'a>(&self, states: impl IntoIterator<Item = &'a StateCount>) -> AccessCounts {
-        let mut counts = AccessCounts::default();
+        let (mut counts, mut assess) = (AccessCounts::default(), self.assessor());
         for (state, many) in states {
-            let found = self.assess(state);
+            let found = assess(state);
             add(&mut counts.writable, *many, found.access == Access::Writable);
             add(&mut counts.readable_only, *many, found.access == Access::ReadableOnly);
             add(&mut counts.unavailable, *many, found.access == Access::Unavailable);
@@ -118,8 +111,11 @@ impl Conditions {
     pub fn impact(&self, failing: &BTreeSet<NodeId>, states: &[StateCount]) -> Impact {
         let mut impact = Impact::default();
         for (state, many) in states.iter().filter(|(state, _)| relevant(state).any(among(failing, state))) {
-            let subject = self.subject(state);
-            impact.add_failure(&subject, &subject.assess(|_| false), among(failing, state), *many);
+            let (subject, fails) = (self.subject(state), among(failing, state));
+            impact.add_change(&subject.assess(|_| false), &subject.assess(&fails), *many);
+            if state.primary.as_ref().is_some_and(&fails) {
+                impact.add_primaries(&subject.successors(fails), *many);
+            }
         }
         impact
     }
@@ -128,12 +124,22 @@ impl Conditions {
     #[must_use]
     pub fn impacts(&self, states: &[StateCount]) -> BTreeMap<NodeId, Impact> {
         let mut all: BTreeMap<NodeId, Impact> = self.healthy().map(|node| (node, Impact::default())).collect();
+        let mut intact = BTreeMap::new();
         for (state, many) in states {
             let subject = self.subject(state);
-            let before = subject.assess(|_| false);
+            let (size, leads) = (subject.intact_size(), |storage: &Storage| state.primary.as_ref() == Some(storage));
+            let mut without = |failed: Option<&Storage>| {
+                let assess = || subject.assess(|storage| Some(storage) == failed);
+                size.map_or_else(assess, |size| *intact.entry((size, failed.map(leads))).or_insert_with(assess))
+            };
+            let before = without(None);
             for storage in relevant(state) {
-                if let Some(impact) = all.get_mut(&NodeId::new(state.virtual_storage.clone(), storage.clone())) {
-                    impact.add_failure(&subject, &before, |other| other == storage, *many);
+                let Some(impact) = all.get_mut(&NodeId::new(state.virtual_storage.clone(), storage.clone())) else {
+                    continue;
+                };
+                impact.add_change(&before, &without(Some(storage)), *many);
+                if leads(storage) {
+                    impact.add_primaries(&subject.successors(|other| other == storage), *many);
                 }
             }
         }
