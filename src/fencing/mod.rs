@@ -58,7 +58,7 @@ mod table;
 mod writes;
 
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::unwrap_used, reason = "generated")]
-mod generated {
+pub(crate) mod generated {
     include!("generated.rs");
 }
 

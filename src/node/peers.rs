@@ -2,7 +2,10 @@
 
 use super::Source;
 use crate::{
-    fencing::{self, Claim, TOKEN_KEY},
+    fencing::{
+        Claim, TOKEN_KEY,
+        generated::{ReportRequest, fence_client::FenceClient},
+    },
     transport::{
         NodeAddress,
         grpc::{Abandoned, CallsInProgress, Connection, GrpcTransport, auth::Signer, grpc_timeout, set_grpc_timeout},
@@ -16,7 +19,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{
     Request, Status,
     service::{Interceptor, interceptor::InterceptedService},
@@ -140,9 +143,8 @@ impl Peers {
     pub(super) async fn until_silent(&self, node: &Source, patience: Duration) {
         sleep(PING_INTERVAL).await;
         let responds = async || loop {
-            let Ok(connection) = self.connection(node, Purpose::Pings) else { return std::future::pending().await };
-            // A status of the node itself has no source: a refusal is a response, too.
-            if !fencing::report(connection, patience * 2).await.is_err_and(|status| status.source().is_some()) {
+            let Ok(ping) = self.ping(node, patience * 2) else { return std::future::pending().await };
+            if ping.await {
                 return;
             }
             sleep(PING_INTERVAL).await;
@@ -160,6 +162,16 @@ impl Peers {
     pub(super) fn reconnect(&self, node: &Source) {
         let Ok(address) = self.address(node) else { return };
         self.open().retain(|(known, _), (_, opened)| *known != address || opened.elapsed() < REPLACED_AFTER);
+    }
+
+    /// Returns whether the node has responded. A status of the node itself has no source: a refusal is a response, too.
+    fn ping(&self, node: &Source, limit: Duration) -> Result<impl Future<Output = bool> + use<>, Status> {
+        let signed = self.metadata(Arc::default(), Some(Instant::now() + limit));
+        let mut client = FenceClient::with_interceptor(self.connection(node, Purpose::Pings)?, signed);
+        Ok(async move {
+            let response = timeout(limit, client.report(ReportRequest::default())).await;
+            response.is_ok_and(|response| !response.is_err_and(|status| status.source().is_some()))
+        })
     }
 
     fn metadata(&self, headers: Arc<HeaderMap>, deadline: Option<Instant>) -> ReplicaMetadata {
@@ -189,7 +201,7 @@ impl Peers {
         drop(open);
         if purpose == Purpose::Data {
             // Connected later, pings could reach the node's new address while the data waits at its old one.
-            tokio::spawn(fencing::report(self.connection(to, Purpose::Pings)?, PING_INTERVAL));
+            tokio::spawn(self.ping(to, PING_INTERVAL)?);
         }
         Ok(connection)
     }
