@@ -83,6 +83,7 @@ type call struct {
 	after, version string    // the versions before and after a forwarded write
 	sent           metadata.MD
 	recvError      atomic.Pointer[error]
+	hasWritten     atomic.Bool
 }
 
 type callKey struct{}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -12,10 +13,10 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-const (
-	authorizationKey = "authorization"
-	gitalyPrefix     = "Bearer v2."
-)
+const authorizationKey = "authorization"
+
+// gitalyForm is that of Gitaly's signature. Tokens of clients, such as PASETO's, begin in the same way.
+var gitalyForm = regexp.MustCompile(`^Bearer v2\.[[:xdigit:]]{64}\.[0-9]+$`)
 
 // passedOn has the keys that each call to another node takes from the call that is being served.
 var passedOn = []string{clusterKey, repositoryKey, epochKey, primaryKey, primaryAddressKey, primaryLogKey, requestIDKey, tokenKey}
@@ -74,7 +75,7 @@ func (c *call) clientMetadata() metadata.MD {
 // gitalySignature returns the only metadata of a caller that catch-ups and copies carry. A client's rights might hide a part of the data.
 func (c *call) gitalySignature() metadata.MD {
 	for _, value := range c.sent[authorizationKey] {
-		if strings.HasPrefix(value, gitalyPrefix) {
+		if gitalyForm.MatchString(value) {
 			return metadata.Pairs(authorizationKey, value)
 		}
 	}

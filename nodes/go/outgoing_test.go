@@ -91,7 +91,8 @@ func TestKeyThatTheServiceSetsIsNotAddedAgain(t *testing.T) {
 }
 
 func TestCopiesCarryOnlyGitalysSignatureOfAClientsMetadata(t *testing.T) {
-	for authorization, expected := range map[string][]string{"Bearer v2.ab.1": {"Bearer v2.ab.1"}, "Bearer alice": nil} {
+	signature := "Bearer v2." + strings.Repeat("ab", 32) + ".1"
+	for authorization, expected := range map[string][]string{signature: {signature}, "Bearer v2.local.alice": nil} {
 		g1, copied := startRecording(t, "g1", pb.Blobs_List_FullMethodName)
 		g2, asked := startRecording(t, "g2", nodepb.Node_CatchUp_FullMethodName)
 		g1.putWith(t, g2, authorizationKey, authorization, "tenant", "client")

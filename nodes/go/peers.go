@@ -42,6 +42,9 @@ type peers struct {
 	open map[*peer]bool   // the kept ones, and replaced ones that still have calls
 }
 
+// keepaliveTime is above five minutes: servers in other languages close a connection with more frequent HTTP/2 pings during a long write.
+const keepaliveTime = 6 * time.Minute
+
 func (n *Node) newPeers() *peers {
 	return &peers{kept: map[string]*peer{}, open: map[*peer]bool{}, options: []grpc.DialOption{
 		grpc.WithTransportCredentials(withTCPKeepalive{n.options.Credentials}),
@@ -51,9 +54,9 @@ func (n *Node) newPeers() *peers {
 			Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: 800 * time.Millisecond},
 			MinConnectTimeout: time.Second,
 		}),
-		// Ends calls on a connection that is dead although its node responds to pings. Servers in other languages close the connection if
-		// they get several HTTP/2 pings while they prepare their first message, so these are rare.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
+		// The timeout also limits how long TCP waits for an acknowledgement, which ends calls on a connection that is dead although its
+		// node responds to pings.
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: 10 * time.Second}),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithUnaryInterceptor(n.unaryToPeer), grpc.WithStreamInterceptor(n.streamToPeer),
 		// The other node accepted the message, too.

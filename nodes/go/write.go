@@ -26,7 +26,7 @@ import (
 // apply is not run for a request stream that has broken off. If apply reads the stream itself, it must fail when Recv does: otherwise
 // Write fails and forwards nothing, but what apply has stored stays on this node, and replicas may copy it.
 //
-// A write that has begun runs to its end, even if ctx ends. It waits for the replicas that it needs until the deadline of ctx, or five
+// A write that has got its turn runs to its end, even if ctx ends. It waits for the replicas that it needs until the deadline of ctx, or five
 // minutes without one, and for the others half a second plus the time that it has taken.
 func Write[Reply any](
 	ctx context.Context, node *Node,
@@ -45,6 +45,11 @@ func Write[Reply any](
 		err = node.writeAsReplica(ctx, c, run)
 	} else {
 		err = node.writeAsPrimary(ctx, c, run, forward)
+	}
+	if err == nil {
+		c.hasWritten.Store(true)
+	} else if c.hasWritten.Load() {
+		err = afterEffect(err)
 	}
 	return reply, err
 }
@@ -75,11 +80,11 @@ func (n *Node) writeAsReplica(ctx context.Context, c *call, apply func() error) 
 // writeAsPrimary applies a write here and on the replicas. The trailer names those that have it.
 func (n *Node) writeAsPrimary(ctx context.Context, c *call, apply func() error, forward func(context.Context, *grpc.ClientConn) error) error {
 	clientDeadline, _ := ctx.Deadline()
-	// The client may give up from here on.
-	ctx = context.WithoutCancel(ctx)
 	if err := n.lockAsPrimary(ctx, c); err != nil {
 		return err
 	}
+	// The client may give up from here on.
+	ctx = context.WithoutCancel(ctx)
 	r := c.state
 	defer r.writeLock.unlock()
 	if c.readyNodes() < c.copies {

@@ -169,3 +169,26 @@ func TestWaitForTheDataLockEndsWithoutADeadline(t *testing.T) {
 	_, err := pb.NewBlobsClient(g2.conn).Put(ctx, &pb.Blob{Key: "b"})
 	expectReason(t, err, held, "g2")
 }
+
+func TestRefusalOfASecondWriteDoesNotSayThatTheCallHadNoEffect(t *testing.T) {
+	g1 := start(t, "g1")
+	apply := func(Repository) (any, error) { return nil, nil }
+	ctx := grpc.NewContextWithServerTransportStream(incoming(g1.under("1.1")), anyStream{})
+	_, _ = g1.node.unary(ctx, nil, &grpc.UnaryServerInfo{FullMethod: "/test.Blobs/Put"}, func(ctx context.Context, _ any) (any, error) {
+		_, err := Write(ctx, g1.node, apply, nil)
+		ok(t, err)
+		_, err = g1.node.unary(incoming(g1.under("1.2")), nil, &grpc.UnaryServerInfo{FullMethod: fencePrefix + "Announce"},
+			func(context.Context, any) (any, error) { return nil, nil })
+		ok(t, err)
+		_, err = Write(ctx, g1.node, apply, nil)
+		if refused, isRefusal := errors.AsType[*refusal](err); !isRefusal || refused.info.Metadata[refusedBy] != "" {
+			t.Fatalf("the second write ended with %#v", err)
+		}
+		return nil, err
+	})
+}
+
+// anyStream takes the trailers of a call that has no connection.
+type anyStream struct{ grpc.ServerTransportStream }
+
+func (anyStream) SetTrailer(metadata.MD) error { return nil }

@@ -68,7 +68,7 @@ impl CallMetadata {
                 headers.insert(key, value.clone());
             }
         }
-        let signature = self.headers.get(AUTHORIZATION).filter(|value| value.as_bytes().starts_with(b"Bearer v2."));
+        let signature = self.headers.get(AUTHORIZATION).filter(|value| value.to_str().is_ok_and(is_of_gitaly));
         headers.extend(signature.map(|signature| (AUTHORIZATION, signature.clone())));
         headers
     }
@@ -94,6 +94,13 @@ impl CallMetadata {
         headers.extend(self.for_nodes(claim));
         headers
     }
+}
+
+/// Whether an `authorization` has the form of Gitaly's signature. Tokens of clients, such as PASETO's, begin in the same way.
+fn is_of_gitaly(value: &str) -> bool {
+    value.strip_prefix("Bearer v2.").and_then(|rest| rest.split_once('.')).is_some_and(|(signature, time)| {
+        signature.len() == 64 && signature.bytes().all(|byte| byte.is_ascii_hexdigit()) && time.parse::<u64>().is_ok()
+    })
 }
 
 /// The path that clients use; empty if the call does not name it.

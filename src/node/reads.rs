@@ -1,13 +1,13 @@
 //! The layer behind the fence: lets a replica serve reads only when it has the data of the current primary, and tells writes whether their
-//! request has arrived whole.
+//! request has arrived whole, and their caller still waits.
 
 use super::{metadata::CallMetadata, refusal::Refusal, storage_node::StorageNode};
 use crate::{
-    fencing::{EpochGuard, declared_kind},
+    fencing::{EpochGuard, FenceRefusal, declared_kind},
     rules::health::error_tracker::Traffic,
     transport::{ByName, MethodClassifier as _, grpc::grpc_timeout},
 };
-use futures_util::future::{Either, Ready, ready};
+use futures_util::future::{Either, FutureExt as _, Join, Map, Ready, join, ready};
 use http_body::{Frame, SizeHint};
 use std::{
     any::Any,
@@ -58,7 +58,7 @@ where
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<S::Response, S::Error>>>;
+    type Future = Either<Watched<S::Future>, Ready<Result<S::Response, S::Error>>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(cx)
@@ -67,17 +67,42 @@ where
     fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
         let path = request.uri().path();
         let is_own = path.starts_with("/quorate.node.v1.") || path.starts_with("/quorate.fence.v1.");
+        let mut caller = Caller(None);
         match declared_kind(request.headers()).or_else(|| ByName.classify(path)).filter(|_| !is_own) {
             Some(Traffic::Read) => {
                 if let Some(status) = self.node.refuse_read(&request) {
                     return Either::Right(ready(Ok(status.into_http())));
                 }
             }
-            Some(Traffic::Write) => Arrival::record(&mut request),
+            Some(Traffic::Write) => caller = Arrival::record(&mut request),
             None => {}
         }
-        Either::Left(self.inner.call(request))
+        Either::Left(join(self.inner.call(request), ready(caller)).map(|(response, mut caller)| {
+            caller.0 = None;
+            response
+        }))
     }
+}
+
+/// The future of a response, which the server drops when the call is cancelled.
+type Watched<F> = Map<Join<F, Ready<Caller>>, fn((<F as Future>::Output, Caller)) -> <F as Future>::Output>;
+
+/// Tells a write that its caller has gone, if it is dropped before the response.
+#[derive(Debug)]
+pub struct Caller(Option<Arc<Course>>);
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|course| course.is_abandoned.store(true, Ordering::Release));
+    }
+}
+
+/// What has happened to a call so far.
+#[derive(Debug, Default)]
+struct Course {
+    is_broken: AtomicBool,
+    is_abandoned: AtomicBool,
+    has_written: AtomicBool,
 }
 
 /// Request extension of a write.
@@ -85,22 +110,38 @@ where
 pub(super) struct Arrival {
     /// The client's deadline.
     pub(super) deadline: Option<Instant>,
-    is_broken: Arc<AtomicBool>,
+    course: Arc<Course>,
 }
 
 impl Arrival {
-    fn record<B: 'static>(request: &mut http::Request<B>) {
+    fn record<B: 'static>(request: &mut http::Request<B>) -> Caller {
         let deadline = grpc_timeout(request.headers()).and_then(|timeout| Instant::now().checked_add(timeout));
-        let arrival = Arrival { deadline, is_broken: Arc::default() };
+        let arrival = Arrival { deadline, course: Arc::default() };
         if let Some(body) = (request.body_mut() as &mut dyn Any).downcast_mut::<Body>() {
             *body = Body::new(WatchedBody { inner: std::mem::take(body), arrival: arrival.clone() });
         }
+        let caller = Caller(Some(Arc::clone(&arrival.course)));
         request.extensions_mut().insert(arrival);
+        caller
+    }
+
+    /// Whether the call was cancelled, or has reached its deadline.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.course.is_abandoned.load(Ordering::Acquire) || self.deadline.is_some_and(|at| at <= Instant::now())
+    }
+
+    /// Passes on the result of one of the call's writes. After one that was applied, no refusal says that the call had no effect.
+    pub(super) fn written<T>(&self, result: Result<T, Status>) -> Result<T, Status> {
+        let has_written = self.course.has_written.fetch_or(result.is_ok(), Ordering::AcqRel);
+        result.map_err(|status| match FenceRefusal::refused_by(&status).filter(|_| has_written) {
+            Some(_) => Status::unavailable(format!("after an earlier write of this call: {}", status.message())),
+            None => status,
+        })
     }
 
     /// Fails if the request has broken off.
     pub(super) fn ensure_whole(&self) -> Result<(), Status> {
-        if self.is_broken.load(Ordering::Acquire) { Err(broken_off()) } else { Ok(()) }
+        if self.course.is_broken.load(Ordering::Acquire) { Err(broken_off()) } else { Ok(()) }
     }
 }
 
@@ -120,7 +161,7 @@ impl http_body::Body for WatchedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Pin::new(&mut self.inner).poll_frame(cx).map_err(|_| {
-            self.arrival.is_broken.store(true, Ordering::Release);
+            self.arrival.course.is_broken.store(true, Ordering::Release);
             broken_off()
         })
     }

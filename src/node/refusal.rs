@@ -16,6 +16,8 @@ pub(super) enum Refusal {
     TooFewReplicas,
     /// Writes are held back while the primary is moved or copied from.
     Held,
+    /// The caller has gone before the write had its turn.
+    Abandoned,
     /// Earlier changes of the repository take too long.
     Busy,
     /// The version of the data could not be removed from the disk.
@@ -36,6 +38,7 @@ impl Refusal {
                 (Code::Unavailable, "TOO_FEW_REPLICAS", "too few replicas have the latest data to apply the write")
             }
             Refusal::Held => (Code::Unavailable, "HELD", "writes are held back for a moment"),
+            Refusal::Abandoned => (Code::Unavailable, "HELD", "the caller has given up"),
             Refusal::Busy => (Code::Unavailable, "HELD", "earlier changes of this repository take too long"),
             Refusal::DiskFailed => (Code::Unavailable, "HELD", "the node's disk failed"),
             Refusal::NotCaughtUp => {

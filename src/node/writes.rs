@@ -66,7 +66,13 @@ impl StorageNode {
                 tokio::spawn(async move { inner.apply_forwarded(&guard, data, &after, version, apply).await }).await,
             );
         }
-        let mut in_sync = inner.begin_write(&guard, &replica, &call).await?;
+        let mut in_sync = match inner.begin_write(&guard, &replica, &call).await {
+            // The router may have reconciled the repository already.
+            Ok(_) if arrival.is_abandoned() => return arrival.written(Err(Refusal::Abandoned.at(&inner.me))),
+            Ok(in_sync) => in_sync,
+            Err(refusal) => return arrival.written(Err(refusal)),
+        };
+        let deadline = arrival.deadline;
         let write = async move {
             if !in_sync.has_quorum(&call) {
                 inner.catch_up_replicas(&guard, &call, &mut in_sync).await?;
@@ -84,11 +90,11 @@ impl StorageNode {
             // The process may have been frozen. Then the write must not count.
             guard.check()?;
             let headers = Arc::new(call.for_write(guard.claim(), &after, &version));
-            let write = AppliedWrite { call: &call, headers, began, deadline: arrival.deadline };
+            let write = AppliedWrite { call: &call, headers, began, deadline };
             in_sync.forward(&inner.peers, write, move |channel| forward(channel, message.clone())).await;
             Ok(inner.respond(reply, &call, &in_sync))
         };
-        ended(tokio::spawn(write).await)
+        arrival.written(ended(tokio::spawn(write).await))
     }
 
     /// A write that changes nothing, and makes the replicas equal to this node.

@@ -25,6 +25,8 @@ TRANSPORT_KEY = re.compile(
     r"|user-agent"
 )
 # What gRPC allows in metadata. grpcio receives more, but cannot send it.
+# Tokens of clients, such as PASETO's, begin in the same way.
+GITALY_SIGNATURE = re.compile(r"Bearer v2\.[0-9a-fA-F]{64}\.[0-9]+")
 LEGAL_KEY = re.compile(r"[0-9a-z_.-]+")
 LEGAL_TEXT = re.compile(r"[ -~]*")
 
@@ -139,7 +141,7 @@ class CallMetadata:
 
     def for_copy(self, claim: Claim, path: str) -> Pairs:
         """The metadata of catch-ups and copies. Only Gitaly's credentials are passed on: a client's could hide data."""
-        signatures = (pair for pair in self.pairs_of("authorization") if pair[1].startswith("Bearer v2."))
+        signatures = (pair for pair in self.pairs_of("authorization") if GITALY_SIGNATURE.fullmatch(pair[1]))
         return (*claim.pairs(), *encoded({"quorate-path": path}), *signatures)
 
     def claim(self) -> Claim:

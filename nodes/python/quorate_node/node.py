@@ -102,7 +102,7 @@ class Node(grpc.ServerInterceptor):
         forward: calls the same method on a replica, over the channel that is passed. It runs once for each replica, at
             the same time. Its calls carry the client's metadata, except for keys that it sets itself.
 
-        The write runs to its end even if the client gives up. Refusals are exceptions: let them pass.
+        A write that has got its turn ends even if the client gives up. Refusals are exceptions: let them pass.
         """
         return self._writes.write(context, apply, forward)
 

@@ -19,8 +19,8 @@ from .store import Store
 LOCK_WITHIN = 10.0
 # Maximum number of versions that are stored together.
 KEPT_AT_ONCE = 500
-# Maximum number of writes to one repository that queue while its replicas catch up. Each needs a thread.
-QUEUED_MAX = 64
+# Number of writes to one repository that can always queue. Each needs a thread.
+QUEUED_MAX = 16
 
 
 class Copy:
@@ -86,17 +86,17 @@ class Replica:
         self._queued = BoundedSemaphore(QUEUED_MAX)
 
     @contextmanager
-    def writing(self) -> Iterator[None]:
-        """Hold the write lock. Behind a catch-up only a few writes queue, or they would exhaust the thread pool."""
-        has_place = self._queued.acquire(blocking=False)
+    def writing(self, overflow: BoundedSemaphore) -> Iterator[None]:
+        """Hold the write lock. Each queued write takes a thread, so few may wait, and fewer behind a catch-up."""
+        queues = (self._queued,) if self.waits_for_others else (self._queued, overflow)
+        place = next((queue for queue in queues if queue.acquire(blocking=False)), None)
+        if place is None:
+            raise unavailable("HELD", f"too many writes to repository {self.repository} wait already")
         try:
-            if self.waits_for_others and not has_place:
-                raise unavailable("HELD", f"writes to repository {self.repository} wait until replicas have caught up")
             with held(self.write_lock, "the writes before"):
                 yield
         finally:
-            if has_place:
-                self._queued.release()
+            place.release()
 
     def named_version(self) -> str:
         """The version. Data without one gets a new one."""

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from threading import Event
+from threading import BoundedSemaphore, Event
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
 
@@ -24,6 +24,8 @@ from .streams import check_unbroken
 
 Reply = TypeVar("Reply")
 Apply = Callable[[Repository], Reply]
+# Number of threads for writes beyond the queues of their repositories, which all busy ones share.
+OVERFLOW_MAX = 128
 
 
 class AlreadyApplied(Exception):
@@ -46,6 +48,7 @@ class Writes:
         # Enough for calls to seven replicas from each thread for writes, and for calls that go on without their write.
         self._calls = ThreadPoolExecutor(2048, "quorate-call")
         self._stopping = Event()
+        self._overflow = BoundedSemaphore(OVERFLOW_MAX)
 
     def stop(self) -> None:
         """Let writes in progress wait for their replicas only for the grace."""
@@ -69,6 +72,10 @@ class Writes:
             return self._write_on_primary(context, others, replica, lambda: apply(repository), forward)
         except Failed as failed:
             return cast("Reply", failed.reply)
+        except Refusal as refusal:
+            # The handler may have made another write before.
+            refusal.had_effect |= any(key == "quorate-applied" for key, _ in context.trailing_metadata() or ())
+            raise
 
     def reconcile(self, context: grpc.ServicerContext) -> None:
         """Make the replicas equal to this node, with a write that changes nothing."""
@@ -94,7 +101,7 @@ class Writes:
     @contextmanager
     def _in_order(self, claim: Claim, replica: Replica) -> Iterator[None]:
         """Hold the write lock, and check the call again, because it has waited."""
-        with replica.writing():
+        with replica.writing(self._overflow):
             self._store.check(claim)
             self._holds.check_running_write(claim)
             if self._stopping.is_set():
@@ -115,6 +122,8 @@ class Writes:
         except ValueError as error:
             context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
         with self._in_order(claim, replica):
+            if not context.is_active():
+                raise unavailable("HELD", "the caller has given up")
             others.prepare(replica)
             began = time.monotonic()
             with held(replica.data_lock, "the write before"):

@@ -12,6 +12,7 @@ import grpc
 import pytest
 from blobs import Blobs
 from blobs_pb2 import Blob, PutReply
+from blobs_pb2_grpc import BlobsStub
 from cluster import Server, Start, claim, refusal, to
 
 from quorate_node import Repository
@@ -176,3 +177,36 @@ def test_a_copy_that_is_joined_has_the_writes_before_the_call(start: Start) -> N
         written = g1.keys(of)
         joined[0].result()
     assert len(copies) == 6 and set(written) <= set(g2.keys(of))
+
+
+def test_a_busy_repository_leaves_threads_for_the_others(start: Start) -> None:
+    g1, go_on = start("g1", Scripted), Event()
+    assert isinstance(g1.blobs, Scripted)
+    first = iter([lambda: go_on.wait(20)])
+    g1.blobs.before_store = lambda: next(first, lambda: None)()
+    put = BlobsStub(g1.channel).Put
+    busy = [put.future(Blob(key="busy"), metadata=claim(1, "g1", 1).pairs(), timeout=30) for _ in range(400)]
+    try:
+        busy[-1].exception(timeout=8)
+        assert g1.put(claim(2, "g1", 2), "other", timeout=5) == ["g1"]
+    finally:
+        go_on.set()
+
+
+def test_the_refusal_of_a_second_write_does_not_say_that_the_call_had_no_effect(start: Start) -> None:
+    class Twice(Blobs):
+        def Put(self, request: Blob, context: grpc.ServicerContext) -> PutReply:
+            reply = super().Put(request, context)
+            if request.key == "twice":
+                g1.put(claim(2, "g1", 1), "under a later epoch")
+                super().Put(request, context)
+            return reply
+
+    g1 = start("g1", Twice)
+    with pytest.raises(grpc.RpcError) as raised:
+        g1.put(claim(1, "g1", 1), "twice")
+    assert isinstance(raised.value, grpc.Call)
+    details = dict(raised.value.trailing_metadata() or ())["grpc-status-details-bin"]
+    assert isinstance(details, bytes)
+    assert b"STALE_EPOCH" in details
+    assert b"refused_by" not in details

@@ -16,7 +16,7 @@ OF_CLIENT: Metadata = [
     ("x-role", "writer"),
     ("x-trace-bin", bytes(range(256))),
 ]
-GITALY = "Bearer v2.0123456789abcdef.1700000000"
+GITALY = f"Bearer v2.{'0123456789abcdef' * 4}.1700000000"
 
 
 def a_method_that_the_router_calls_a_read_gets_the_read_check(cluster: Cluster) -> None:
@@ -80,6 +80,11 @@ def copies_carry_no_metadata_of_a_client(cluster: Cluster) -> None:
     for call in _calls_for_copies(cluster, OF_CLIENT):
         found = [key for key in dict(OF_CLIENT) if call.values(key)]
         check(not found, f"{call.method} carries {found}")
+
+
+def copies_carry_no_token_of_a_client_that_begins_like_the_signature_of_gitaly(cluster: Cluster) -> None:
+    for call in _calls_for_copies(cluster, [("authorization", "Bearer v2.public.Ym9i")]):
+        check(not call.values("authorization"), f"{call.method} carries {call.values('authorization')}")
 
 
 def copies_pass_on_the_signature_of_gitaly(cluster: Cluster) -> None:

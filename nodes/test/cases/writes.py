@@ -84,6 +84,18 @@ def a_forwarded_write_says_what_it_follows(cluster: Cluster) -> None:
     check(expected.items() <= second.metadata.items(), f"expected {expected}, not {second.metadata}")
 
 
+def a_write_whose_client_gives_up_before_its_turn_is_not_applied(cluster: Cluster) -> None:
+    repository, slow = cluster.repository(), cluster.peer("slow")
+    repository.put("a", b"1", replicas=[slow]).by("g1", "slow")
+    slow.before["Put"] = delay(1)
+    first = cluster.run(lambda: repository.put("a", b"2", replicas=[slow]))
+    eventually(lambda: len(slow.received("Put")) == 2, "the first write is being forwarded")
+    check(not repository.put("late", b"3", replicas=[slow], timeout=0.1).is_ok, "expected the deadline to end")
+    first.result().by("g1", "slow")
+    repository.put("b", b"4", replicas=[slow]).by("g1", "slow")
+    check_equal("g1", repository.contents(cluster.g1), {"a": b"2", "b": b"4"})
+
+
 def a_client_that_gives_up_does_not_stop_a_write(cluster: Cluster) -> None:
     repository, slow = cluster.repository(), cluster.peer("slow")
     nodes: list[Node] = [cluster.g2, cluster.g3, slow]

@@ -3,7 +3,7 @@
 use super::{
     Phase,
     metadata::{self, Route},
-    nodes::Lane,
+    nodes::{Lane, SHARED_METADATA_MAX},
     record::Record,
     refusal::{self, REPOSITORY_NOT_FOUND},
     replay::ReplayBody,
@@ -47,15 +47,16 @@ pub(super) struct Call {
 pub(super) struct Retries {
     /// When the router gives up to find a node.
     until: Instant,
-    /// When the first attempt was sent, while it runs. Its time is not taken from `hold`, or no long call could be retried.
-    first_sent: Option<Instant>,
-    has_sent: bool,
+    /// When the current attempt was sent.
+    sent: Option<Instant>,
+    /// The time of the longest attempt. It is not taken from `hold`, or no long call could be retried.
+    longest: Duration,
     backoff: Duration,
 }
 
 impl Retries {
     pub(super) fn new(hold: Duration) -> Self {
-        Self { until: Instant::now() + hold, first_sent: None, has_sent: false, backoff: BACKOFF_MIN }
+        Self { until: Instant::now() + hold, sent: None, longest: Duration::ZERO, backoff: BACKOFF_MIN }
     }
 }
 
@@ -160,13 +161,13 @@ impl Calls {
         route: Route<'_>,
     ) -> Result<Response, Failed> {
         call.record.sent(node.node());
-        if !std::mem::replace(&mut call.retries.has_sent, true) {
-            call.retries.first_sent = Some(Instant::now());
-        }
+        call.retries.sent = Some(Instant::now());
         let mut head = call.head.clone();
         metadata::set(&mut head.headers, &route, &self.supervisor, call.deadline)
             .map_err(|status| Failed::new(Failure::Final, status))?;
+        let size = metadata::size(&head.headers);
         let lane = match (call.body.is_short().await, route.write) {
+            _ if size > SHARED_METADATA_MAX => Lane::Alone,
             (true, None) => Lane::Reads,
             (true, Some(_)) => Lane::Writes,
             (false, _) => Lane::Long,
@@ -186,6 +187,9 @@ impl Calls {
         };
         responded.await.map_err(|status| {
             let may_have_arrived = call.body.withdraw() && !never_arrived(&status);
+            if lane == Lane::Alone && refusal::is_protest(&status) && !may_have_arrived {
+                return Failed::new(Failure::Final, refusal::metadata_refused(node.storage(), size));
+            }
             Failed::new(if may_have_arrived { Failure::Lost } else { Failure::Refused }, status)
         })
     }
@@ -203,10 +207,9 @@ impl Calls {
         if call.is_expired() {
             return Err(refusal::deadline_exceeded());
         }
-        if let Some(sent) = call.retries.first_sent.take() {
-            call.retries.until += sent.elapsed();
-        }
-        let left = call.retries.until.saturating_duration_since(Instant::now());
+        let took = call.retries.sent.take().map_or(Duration::ZERO, |sent| sent.elapsed());
+        call.retries.longest = call.retries.longest.max(took);
+        let left = (call.retries.until + call.retries.longest).saturating_duration_since(Instant::now());
         let (is_idempotent, can_replay) = (call.is_idempotent, call.body.can_replay());
         match retry::decide(Facts { failure, may_be_applied, is_idempotent, can_replay, is_late: left.is_zero() }) {
             Decision::Retry => call.record.retried(),

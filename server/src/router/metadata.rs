@@ -42,13 +42,14 @@ const OF_CLIENTS: [&str; 3] = [VIRTUAL_STORAGE, READ_KEY, REQUEST_ID_KEY];
 /// Characters that a list of names cannot contain.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b',').add(b'=');
 
-/// The storages in `quorate-applied`, separated by commas.
-pub(super) fn applied(headers: &HeaderMap) -> Option<BTreeSet<Storage>> {
-    let mut values = headers.get_all(APPLIED_KEY).iter().peekable();
-    values.peek()?;
-    let names = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+/// The storages in `quorate-applied`, separated by commas. Values that each name the primary are several writes of one call, and a
+/// replica must have applied them all. Other values continue one list.
+pub(super) fn applied(headers: &HeaderMap, primary: &Storage) -> Option<BTreeSet<Storage>> {
     let name = |name: &[u8]| percent_decode(name.trim_ascii()).decode_utf8().ok()?.parse().ok();
-    Some(names.filter_map(name).collect())
+    let names = |value: &HeaderValue| value.as_bytes().split(|byte| *byte == b',').filter_map(name).collect();
+    let lists: Vec<BTreeSet<Storage>> = headers.get_all(APPLIED_KEY).iter().map(names).collect();
+    let are_writes = lists.iter().all(|list| list.contains(primary));
+    lists.into_iter().reduce(|all, list| if are_writes { &all & &list } else { &all | &list })
 }
 
 /// What the primary has to know for a write.
@@ -135,8 +136,12 @@ pub(super) fn strip(headers: &mut HeaderMap) {
     }
 }
 
+pub(super) fn size(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum()
+}
+
 pub(super) fn check_size(headers: &HeaderMap) -> Result<(), Status> {
-    let size: usize = headers.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum();
+    let size = size(headers);
     if size <= METADATA_MAX {
         return Ok(());
     }

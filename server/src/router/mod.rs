@@ -92,10 +92,10 @@ use tonic::body::Body;
 
 /// Maximum number of calls in progress on one connection of a client. Further ones wait at the client.
 const STREAMS_MAX: u32 = 4_096;
-/// Maximum number of bytes of one call that the router takes before a node does.
-const STREAM_WINDOW: u32 = 1_024 * 1_024;
-/// The same for all calls of a connection.
-const CONNECTION_WINDOW: u32 = 64 * 1_024 * 1_024;
+/// Maximum number of bytes of all calls of a connection that the router takes before nodes do: all that HTTP/2 allows.
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
+/// The same for one call, 512 KiB. So calls that their nodes do not read never hold up another one.
+const STREAM_WINDOW: u32 = CONNECTION_WINDOW / STREAMS_MAX;
 /// Maximum number of calls of one connection that are cancelled before the router has seen them. Then it closes the connection.
 const CANCELLED_MAX: usize = 4 * STREAMS_MAX as usize;
 /// An idle client is pinged after this time.

@@ -40,7 +40,12 @@ pub(super) enum Lane {
     Writes,
     /// Requests that are long, or do not end at once. Many servers let all calls of a connection wait if one reads its messages slowly.
     Long,
+    /// Calls with much metadata, each on a connection of its own: beyond their limit some servers close the connection.
+    Alone,
 }
+
+/// Size of metadata that all common servers either accept, or refuse without harm to other calls.
+pub(super) const SHARED_METADATA_MAX: usize = 16 * 1_024;
 
 /// One of the streams that a connection may have, until it is dropped.
 pub(super) struct Slot {
@@ -57,7 +62,7 @@ pub(super) struct Nodes {
 struct Node {
     address: NodeAddress,
     token: Option<Secret>,
-    lanes: [Vec<Pooled>; 3],
+    lanes: [Vec<Pooled>; 4],
     /// When a retried call was last allowed to connect at once.
     hurried: Instant,
     /// Counts failed calls for the supervisor, which may vote the node down.
@@ -83,6 +88,9 @@ impl Pooled {
 
 /// The connection of a lane that takes the next call. `None`: it needs a new one.
 fn choose(pool: &[Pooled], lane: Lane) -> Option<usize> {
+    if lane == Lane::Alone {
+        return pool.iter().position(|pooled| pooled.calls() == 0);
+    }
     let mut with_room = pool.iter().enumerate().filter(|(_, pooled)| pooled.has_room());
     if lane != Lane::Long {
         return with_room.next().map(|(place, _)| place);

@@ -4,7 +4,7 @@ use quorate::{
     Error,
     error::GrpcCode,
     fencing::{ERROR_DOMAIN, FenceRefusal},
-    rules::epoch::Epoch,
+    rules::{epoch::Epoch, ids::Storage},
 };
 use std::{collections::HashMap, error::Error as _, iter::successors};
 use tonic::{Code, Status};
@@ -68,9 +68,26 @@ pub(super) fn too_much_read_ahead(limit: usize) -> Status {
 
 /// Whether the node has reset this one stream, as after a panic of its service, or for metadata beyond its limit.
 pub(super) fn is_reset(status: &Status) -> bool {
-    let mut errors =
-        successors(status.source(), |&error| error.source()).filter_map(|error| error.downcast_ref::<h2::Error>());
-    errors.any(|error| error.is_reset() && error.is_remote() && error.reason() != Some(h2::Reason::REFUSED_STREAM))
+    h2_errors(status)
+        .any(|error| error.is_reset() && error.is_remote() && error.reason() != Some(h2::Reason::REFUSED_STREAM))
+}
+
+/// Whether the node has closed the connection because of what it got.
+pub(super) fn is_protest(status: &Status) -> bool {
+    h2_errors(status)
+        .any(|error| error.is_go_away() && error.is_remote() && error.reason() != Some(h2::Reason::NO_ERROR))
+}
+
+fn h2_errors(status: &Status) -> impl Iterator<Item = &h2::Error> {
+    successors(status.source(), |&error| error.source()).filter_map(|error| error.downcast_ref())
+}
+
+pub(super) fn metadata_refused(node: &Storage, size: usize) -> Status {
+    status(
+        Code::ResourceExhausted,
+        INVALID_CALL,
+        format!("{node} does not accept a call with {size} bytes of metadata"),
+    )
 }
 
 /// What a client would see directly when a response breaks off: UNAVAILABLE, unless the node has reset the stream.

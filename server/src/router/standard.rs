@@ -3,8 +3,8 @@
 use super::{
     Phase,
     call::Interruption,
-    field,
-    nodes::Lane,
+    field, metadata,
+    nodes::{Lane, SHARED_METADATA_MAX},
     reflection,
     refusal::{self, NO_NODE},
     replay::ReplayBody,
@@ -45,6 +45,7 @@ impl Calls {
             let service = field::first_text(&body, &head.headers, &[1]).await?;
             is_own = service.is_none_or(|service| is_internal(&service));
         }
+        let lane = if metadata::size(&head.headers) > SHARED_METADATA_MAX { Lane::Alone } else { Lane::Long };
         let request = http::Request::from_parts(head, body.replay().unwrap_or_default());
         if is_own {
             let Ok(response) = self.health.0.clone().call(request).await;
@@ -53,7 +54,7 @@ impl Calls {
         let nodes = self.supervisor.nodes();
         let node = nodes.iter().find(|node| node.is_healthy() && self.supervisor.ended().is_none());
         let node = node.ok_or_else(|| refusal::status(Code::Unavailable, NO_NODE, "no node is healthy"))?;
-        let (mut connection, slot) = self.nodes.connection(node, Lane::Long, false)?;
+        let (mut connection, slot) = self.nodes.connection(node, lane, false)?;
         let responded = async {
             poll_fn(|cx| connection.poll_ready(cx)).await?;
             Response::begin(connection.call(request).await?, slot).await

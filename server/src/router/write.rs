@@ -148,8 +148,9 @@ impl Write {
         }
         let (status, is_delivered) = (response::status(trailers), self.call.body.withdraw());
         let failure = self.attempt.as_ref().and_then(|(primary, _)| fence_failure(&status, primary));
-        self.was_applied |=
-            failure == Some(Failure::Lost) || (failure.is_none() && is_delivered && UNCONTROLLED.contains(&code));
+        self.was_applied |= failure == Some(Failure::Lost)
+            || trailers.contains_key(APPLIED_KEY)
+            || (failure.is_none() && is_delivered && UNCONTROLLED.contains(&code));
         match failure {
             None => Ok(()),
             Some(_) if self.was_applied => Err(refusal::outcome_unknown(status)),
@@ -161,7 +162,8 @@ impl Write {
 /// Whether the primary's fence has ended a write: before the service applied it, or afterwards because the epoch was over.
 fn fence_failure(status: &Status, primary: &Primary) -> Option<Failure> {
     if FenceRefusal::refused_by(status).as_ref() == Some(&primary.storage) {
-        Some(Failure::Refused)
+        // An earlier write of the same call was applied.
+        Some(if status.metadata().contains_key(APPLIED_KEY) { Failure::Lost } else { Failure::Refused })
     } else {
         refusal::known_epoch(status).map(|_| Failure::Lost)
     }
@@ -263,7 +265,7 @@ impl Calls {
         began: Instant,
         metadata: [&HeaderMap; 2],
     ) -> Result<(), Status> {
-        let applied = metadata.into_iter().find_map(applied).ok_or_else(|| {
+        let applied = metadata.into_iter().find_map(|metadata| applied(metadata, &primary.storage)).ok_or_else(|| {
             let what = format!(
                 "{} did not say in the trailer `{APPLIED_KEY}` which storages applied the write, so it does not count",
                 primary.storage

@@ -180,3 +180,31 @@ async fn nodes_with_a_token_refuse_strangers_and_all_see_the_credentials_of_the_
     }
     world.end().await;
 }
+
+#[actix::test]
+async fn metadata_that_a_node_does_not_accept_ends_no_other_call() {
+    let (world, client) = world().await;
+    world.nodes[0].set(|state| state.is_blocked = true);
+    let other = actix::spawn(client.open("Put", &[], b"other"));
+    world.until_begun(2).await;
+    let refused = client.call("Put", &[("x-large", &"a~".repeat(100_000))], b"").await;
+    assert_ne!(refused.status.code(), Code::Ok);
+    world.nodes[0].set(|state| state.is_blocked = false);
+    assert_eq!(Ended::of(other.await.unwrap().unwrap()).await.status.code(), Code::Ok, "after {refused:?}");
+    world.end().await;
+}
+
+#[actix::test]
+async fn a_write_whose_client_has_gone_before_its_turn_is_not_applied() {
+    let (world, client) = world().await;
+    world.nodes[0].set(|state| state.is_blocked = true);
+    let running = actix::spawn(client.open("Put", &[], b"running"));
+    world.until_begun(2).await;
+    let late = client.call("Put", &[("grpc-timeout", "1S")], b"late").await;
+    assert_ne!(late.status.code(), Code::Ok);
+    world.nodes[0].set(|state| state.is_blocked = false);
+    assert_eq!(Ended::of(running.await.unwrap().unwrap()).await.status.code(), Code::Ok);
+    wait::until("all writes have ended", LIMIT, || world.nodes[0].state().ended == world.nodes[0].state().begun).await;
+    assert_eq!(world.nodes[0].list("a"), ["first", "running"]);
+    world.end().await;
+}

@@ -9,7 +9,14 @@ use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use quorate::{testing::wait, transport::grpc::grpc_timeout};
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 use tokio::sync::Semaphore;
 use tonic::{Code, Status, codegen::Bytes};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
@@ -228,4 +235,47 @@ async fn a_stop_ends_reads_first_and_lets_no_write_end_without_a_status() {
     assert_eq!(Ended::of(endless.await.unwrap()).await.reason(), reason(Code::Aborted, "OUTCOME_UNKNOWN"));
     stopped.await.unwrap();
     world.supervisor.stop().await;
+}
+
+#[actix::test]
+async fn uploads_that_their_node_does_not_read_hold_up_no_other_call() {
+    let script = async |request: http::Request<_>| {
+        if request.uri().path().ends_with("Upload") {
+            let _unread = request;
+            pending::<()>().await;
+        }
+        succeeds(b"")
+    };
+    let world = World::scripted(|_| {}, script).await;
+    let (client, chunk) = (RawClient::to(&world).await, Bytes::from(vec![0; 1 << 16]));
+    let (taken, mut uploads) = (Arc::new(AtomicUsize::new(0)), Vec::new());
+    for _ in 0..200 {
+        let (taken, chunk) = (Arc::clone(&taken), chunk.clone());
+        let frames = stream::repeat_with(move || {
+            taken.fetch_add(chunk.len(), Ordering::Relaxed);
+            Frame::data(chunk.clone())
+        });
+        uploads.push(actix::spawn(client.start("Upload", &[], body(frames))));
+    }
+    wait::until("each upload has filled its window", LIMIT, || taken.load(Ordering::Relaxed) > 200 * 500_000).await;
+    let small = wait::within("the small call", LIMIT, client.call("Get", &[], b"small")).await;
+    assert_eq!(small.status.code(), Code::Ok);
+    uploads.iter().for_each(|upload| upload.abort());
+    world.end().await;
+}
+
+#[actix::test]
+async fn a_replica_must_have_applied_each_write_of_a_call() {
+    for (values, up_to_date) in [(["g1,g2,g3", "g1,g3"], 2), (["g1,g2", "g3"], 3)] {
+        let script = move |_| async move {
+            let mut trailers = ok();
+            trailers.remove("quorate-applied");
+            values.iter().for_each(|value| _ = trailers.append("quorate-applied", value.parse().unwrap()));
+            response(stream::iter([Frame::trailers(trailers)]))
+        };
+        let world = World::scripted(|_| {}, script).await;
+        assert_eq!(RawClient::to(&world).await.call("Put", &[], b"").await.status.code(), Code::Ok);
+        assert_eq!(world.supervisor.synced_nodes(&target("a")).await.unwrap().len(), up_to_date, "{values:?}");
+        world.end().await;
+    }
 }
