@@ -41,7 +41,7 @@ impl Calls {
         attempt: &Attempt,
         metadata: [&HeaderMap; 2],
     ) -> Result<(), Status> {
-        let applied = metadata.into_iter().find_map(applied).ok_or_else(|| {
+        let applied = metadata.into_iter().find_map(|of| applied(of, &attempt.primary.storage)).ok_or_else(|| {
             let what = format!(
                 "{} did not say in the trailer `{APPLIED_KEY}` which storages applied the write, so it does not count",
                 attempt.primary.storage

@@ -6,7 +6,7 @@ use super::{
     call::{BACKOFF_MAX, Call, Failed, Interruption, Wait},
     create::Creator,
     failing,
-    metadata::Route,
+    metadata::{APPLIED_KEY, Route},
     refusal,
     response::{self, Ending, Next, Response},
     retry::Failure,
@@ -165,8 +165,9 @@ impl Write {
         let (status, is_delivered) = (response::status(trailers), self.call.body.withdraw());
         let failure = self.attempt.as_ref().and_then(|attempt| fence_failure(&status, &attempt.primary));
         self.count_against_primary(&status);
-        self.was_applied |=
-            failure == Some(Failure::Lost) || (failure.is_none() && is_delivered && UNCONTROLLED.contains(&code));
+        self.was_applied |= failure == Some(Failure::Lost)
+            || trailers.contains_key(APPLIED_KEY)
+            || (failure.is_none() && is_delivered && UNCONTROLLED.contains(&code));
         match failure {
             None => Ok(()),
             Some(_) if self.was_applied => Err(refusal::outcome_unknown(status)),
@@ -178,7 +179,8 @@ impl Write {
 /// Whether the primary's fence has ended a write: before the service applied it, or afterwards because the epoch was over.
 fn fence_failure(status: &Status, primary: &Primary) -> Option<Failure> {
     if FenceRefusal::refused_by(status).as_ref() == Some(&primary.storage) {
-        Some(Failure::Refused)
+        // An earlier write of the same call was applied.
+        Some(if status.metadata().contains_key(APPLIED_KEY) { Failure::Lost } else { Failure::Refused })
     } else {
         refusal::known_epoch(status).map(|_| Failure::Lost)
     }
