@@ -3,9 +3,9 @@
 use super::{Api, Refusal, body::Received, target};
 use crate::{
     access::Role,
-    model::{ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, Source},
+    model::{CopyAttempts, ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, Source},
     operations::{OperationReport, Stored, check_texts, parsed},
-    words::{count, quoted},
+    words::{count, millis, quoted},
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use quorate::{
@@ -19,11 +19,16 @@ use quorate::{
     store::{ListedRepository, NewOperation},
 };
 use serde::Deserialize;
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Number of replicas on a page.
 const PAGE: usize = 1_000;
+/// Number of replicas whose attempts are shown, the oldest ones.
+const ATTEMPTED: u32 = 10_000;
 /// How long one page searches. It ends with what was found, and the next page continues.
 const SEARCH: Duration = Duration::from_millis(500);
 
@@ -82,7 +87,25 @@ async fn search<C: Clone + Send + Sync + 'static>(
             break;
         }
     }
+    if !page.replicas.is_empty() {
+        add_attempts(at, &mut page.replicas).await?;
+    }
     Ok(page)
+}
+
+async fn add_attempts<C: Clone + Send + Sync + 'static>(
+    at: &Supervisor<C>,
+    replicas: &mut [OutdatedReplica],
+) -> Result<(), Error> {
+    let unfinished = at.unfinished_copies(ATTEMPTED).await?;
+    let unfinished: BTreeMap<_, _> =
+        unfinished.iter().map(|copy| ((copy.repository.0, copy.target.storage.as_str()), copy)).collect();
+    for replica in replicas {
+        let copy = unfinished.get(&(replica.repository, replica.node.as_str()));
+        replica.attempts =
+            copy.map(|copy| CopyAttempts { count: copy.attempts, age_ms: millis(copy.age), error: copy.error.clone() });
+    }
+    Ok(())
 }
 
 fn replica<C: Clone + Send + Sync + 'static>(
@@ -103,6 +126,7 @@ fn replica<C: Clone + Send + Sync + 'static>(
         generation: latest,
         epoch: listed.epoch.map(|epoch| epoch.to_string()),
         learner: !listed.replicas.contains_key(storage),
+        attempts: None,
         behind: has.map(|generation| latest.saturating_sub(generation.0)),
         up_to_date: up_to_date.iter().map(ToString::to_string).collect(),
     })

@@ -25,6 +25,21 @@ pub struct OutdatedReplica {
     /// Whether the storage has never had a complete replica, so that it counts for no quorum.
     #[serde(default)]
     pub learner: bool,
+    /// The copies so far; `null`: none has ended.
+    #[serde(default)]
+    pub attempts: Option<CopyAttempts>,
+}
+
+/// The copies after which a replica was still not up to date.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct CopyAttempts {
+    /// Their number.
+    pub count: u32,
+    /// Time since the first one began.
+    pub age_ms: u64,
+    /// The last error; `null`: each copy succeeded, and the repository was written to meanwhile.
+    pub error: Option<String>,
 }
 
 /// A part of a list of outdated replicas.

@@ -16,7 +16,7 @@ pub use availability::{
     AssumedQuorum, Availability, AvailabilityCounts, FullExplanation, FullPage, FullRepository, FullWhatIf,
     RepositoryAccess,
 };
-pub use copies::{ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, ReplicaRemoval};
+pub use copies::{CopyAttempts, ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, ReplicaRemoval};
 pub use import::{FullImport, FullNewRepository, Import, ImportReport, NewRepository, RefusedRepository};
 pub use repositories::{
     Acknowledged, Acknowledgement, Explanation, Failure, FullFailure, Primary, PrimaryChange, Replica, Repository,

@@ -16,7 +16,7 @@ use quorate::{
         labels::ClusterLabels,
         settings::Settings,
     },
-    store::{Operation, VacuumBlocker},
+    store::{Operation, UnfinishedCopy, VacuumBlocker},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -75,6 +75,8 @@ pub struct Facts {
     pub comparison: DatabaseComparison,
     /// Progress of replication; `None`: this supervisor has no replicas copied.
     pub replication: Option<ReplicationProgress>,
+    /// The oldest replicas that were copied and are still not up to date.
+    pub unfinished_copies: Option<Timed<Vec<UnfinishedCopy>>>,
     /// Whether failed primaries are replaced.
     pub failover: bool,
     /// Until when it is known to be complete; `None`: the database cannot be read.

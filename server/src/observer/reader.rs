@@ -13,7 +13,7 @@ use quorate::{
         ids::NodeId,
         inspection::{ChangeSummary, StateCount},
     },
-    store::{Operation, OperationSearch, VacuumBlocker},
+    store::{Operation, OperationSearch, UnfinishedCopy, VacuumBlocker},
 };
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 use tokio::{
@@ -31,6 +31,8 @@ const OF_A_LONG_READ: Pauses = Pauses { usual: 20, outdated: 3 };
 const OF_A_SHORT_READ: Pauses = Pauses { usual: 1, outdated: 1 };
 /// Number of operations that are read.
 const OPERATIONS: u32 = 100;
+/// Number of unfinished copies that are read.
+const UNFINISHED: u32 = 1_000;
 /// How long a transaction has been open that was probably forgotten.
 const FORGOTTEN: Duration = Duration::from_secs(600);
 /// How long a read of the overview waits for its slow parts.
@@ -144,6 +146,7 @@ pub(super) struct Reader<C> {
     cluster: RepeatedRead<(ClusterStatus, Duration)>,
     states: RepeatedRead<Arc<Vec<StateCount>>>,
     changes: RepeatedRead<Changes>,
+    copies: RepeatedRead<Vec<UnfinishedCopy>>,
     /// The verdicts, and when they changed.
     verdicts: BTreeMap<NodeId, (Verdict, Option<Instant>)>,
     /// When a verdict or something else last changed.
@@ -155,8 +158,8 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
     pub(super) fn new(supervisor: Supervisor<C>, changed: Arc<watch::Sender<Changed>>, router: WatchedRouter) -> Self {
         let verdicts = BTreeMap::new();
         let (states, changes) = (RepeatedRead::new(OF_A_LONG_READ), RepeatedRead::new(OF_A_LONG_READ));
-        let cluster = RepeatedRead::new(OF_A_SHORT_READ);
-        Self { supervisor, finished: Arc::default(), cluster, states, changes, verdicts, changed, router }
+        let (cluster, copies) = (RepeatedRead::new(OF_A_SHORT_READ), RepeatedRead::new(OF_A_LONG_READ));
+        Self { supervisor, finished: Arc::default(), cluster, states, changes, copies, verdicts, changed, router }
     }
 
     pub(super) fn consensus(&self) -> watch::Receiver<Option<Arc<Consensus>>> {
@@ -181,6 +184,8 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             self.changes.start(&self.finished, async move { Changes::read(&supervisor).await });
             let supervisor = self.supervisor.clone();
             self.states.start(&self.finished, async move { supervisor.repository_states().await.map(Arc::new) });
+            let supervisor = self.supervisor.clone();
+            self.copies.start(&self.finished, async move { supervisor.unfinished_copies(UNFINISHED).await });
         }
         self.collect(QUICK).await
     }
@@ -207,6 +212,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
         self.cluster.take(patience).await;
         self.changes.take(patience).await;
         self.states.take(patience).await;
+        self.copies.take(patience).await;
         self.refresh().await
     }
 
@@ -237,6 +243,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             stale: self.supervisor.stale_database().map(|stale| stale.to_string()),
             comparison: self.supervisor.database_comparison(),
             replication: self.supervisor.replication_progress(),
+            unfinished_copies: self.copies.timed(),
             failover: config.failover.enabled,
             ended: self.supervisor.ended().map(|error| error.to_string()),
             router: self.router.get().map(|waiting| waiting.status()),

@@ -4,16 +4,19 @@ use super::status::problem;
 use crate::{
     model::{Level, Problem},
     observer::Facts,
-    words::{count, quoted},
+    words::{count, duration, millis, quoted},
 };
 use quorate::{
     replication::{NoNodeProtocol, ReplicationFailure},
     rules::ids::NodeId,
+    store::UnfinishedCopy,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Attempts after which a failed copy is worth a warning. Earlier failures are usual while nodes are restarted.
 const ATTEMPTS: u32 = 3;
+/// Time after which any copy that had to be repeated is worth one.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// Replicas on nodes that are down wait for their node, which is reported already.
 pub(super) fn waiting(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<Problem> {
@@ -43,10 +46,23 @@ pub(super) fn waiting(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<Problem>
         );
         return vec![problem(Level::Warning, text, format!("quorate repo outdated --node {}", quoted(first)))];
     }
-    let failed = queued.iter().flat_map(|(node, _)| failures(node)).find(|failure| failure.replica.attempt >= ATTEMPTS);
-    let (level, why) = match failed {
-        Some(failure) => (Level::Warning, format!("; {} cannot be copied: {}", failure.replica.target, failure.error)),
-        None => (Level::Ok, String::new()),
-    };
+    let (level, why) = unfinished(facts, healthy).unwrap_or((Level::Ok, String::new()));
     vec![problem(level, format!("{waits}{why}."), "quorate repo outdated".to_owned())]
+}
+
+/// The oldest copy that is stuck, or else the oldest one that is repeated.
+fn unfinished(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Option<(Level, String)> {
+    let read = facts.unfinished_copies.as_ref()?;
+    let age = |copy: &UnfinishedCopy| copy.age.saturating_add(read.age);
+    let is_stuck =
+        |copy: &&UnfinishedCopy| age(copy) >= STUCK_AFTER || (copy.error.is_some() && copy.attempts >= ATTEMPTS);
+    let mut copies = read.value.iter().filter(|copy| healthy.contains(&copy.target));
+    let (level, copy) = match copies.clone().find(is_stuck) {
+        Some(stuck) => (Level::Warning, stuck),
+        None => (Level::Ok, copies.next()?),
+    };
+    let why = copy.error.as_deref().unwrap_or("it is written to faster than it is copied; see `copier.write_hold`");
+    let (attempts, since) = (count(copy.attempts.into(), "attempt", "attempts"), duration(millis(age(copy))));
+    let (path, node) = (&copy.relative_path, &copy.target.storage);
+    Some((level, format!("; {path} is not copied to {node} after {attempts} in {since}: {why}")))
 }

@@ -8,7 +8,7 @@ use quorate::{
 };
 use quorate_server::Role;
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 impl World {
     /// Acknowledges a write that only these nodes have.
@@ -108,4 +108,25 @@ async fn the_status_counts_waiting_replicas_and_says_what_to_do_without_the_node
     world.dies("g3");
     let down = |status: &Value| says(status, "g3 is down") && !says(status, "wait");
     world.until("/api/v1/status", down).await;
+}
+
+#[actix_web::test]
+async fn a_copy_that_never_finishes_is_a_problem_with_its_attempts_and_last_error() {
+    let world = World::with_role(Role::Operator).await;
+    world.create("a.git").await;
+    let transfer = |_: Replication<u64>| Box::pin(async { Err::<(), TransferError>("the disk is full".into()) });
+    let mut options = ReplicationOptions::default();
+    options.first_pause = Duration::from_millis(10);
+    world.supervisor.start_replication(Arc::new(transfer), options).await.unwrap();
+    world.write("a.git", &["g1", "g2"]).await;
+    let is_stuck = |problem: &Value| {
+        let text = problem["text"].as_str().unwrap();
+        problem["level"] == "warning"
+            && text.contains("a.git is not copied to g3 after")
+            && text.contains("disk is full")
+    };
+    world.until("/api/v1/status", |status| status["problems"].as_array().unwrap().iter().any(is_stuck)).await;
+    let attempts = world.get("/api/v1/copies").await["data"]["replicas"][0]["attempts"].clone();
+    assert!(attempts["count"].as_u64() >= Some(3) && attempts["age_ms"].as_u64() > Some(0), "{attempts}");
+    assert!(attempts["error"].as_str().unwrap().contains("the disk is full"), "{attempts}");
 }

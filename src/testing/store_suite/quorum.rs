@@ -34,10 +34,12 @@ async fn alone(world: &World, id: RepositoryId, configured: &[&str]) -> AppliedW
 
 /// How many copies each write needs.
 async fn needed(world: &World, writes: &[AppliedWrite]) -> Vec<u32> {
-    let needed = |result| match result {
-        Outcome::Done(WriteResult::Acknowledged(_)) => 1,
-        Outcome::Done(WriteResult::TooFewCopies { copies: 1, needed }) => needed,
-        other => panic!("{other:?}"),
+    let needed = |result| {
+        if let Outcome::Done(WriteResult::TooFewCopies { copies: 1, needed }) = result {
+            return needed;
+        }
+        assert!(matches!(result, Outcome::Done(WriteResult::Acknowledged(_))), "{result:?}");
+        1
     };
     ok("acknowledge", world.store.writes_acknowledge(writes).await).into_iter().flatten().map(needed).collect()
 }

@@ -293,7 +293,7 @@ pub(crate) async fn put(router: Channel, path: &str, entry: Entry, id: &str, lim
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the router does not answer"))).map(drop)
 }
 
-async fn list(router: Channel, path: &str, of_primary: bool) -> Result<Vec<Entry>, Status> {
+pub(crate) async fn list(router: Channel, path: &str, of_primary: bool) -> Result<Vec<Entry>, Status> {
     let mut call = request(ListRequest {}, path, PATIENCE);
     if of_primary {
         call.metadata_mut().insert("quorate-read", tonic::metadata::MetadataValue::from_static("primary"));

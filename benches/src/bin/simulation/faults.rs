@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    fn say(&self, what: impl Display) {
+    pub(crate) fn say(&self, what: impl Display) {
         self.records.say(format_args!("-- {what}"));
     }
 
@@ -208,7 +208,7 @@ impl World {
         nodes.chain((1..=self.count.0).map(Machine::Supervisor)).chain([Machine::Database, Machine::Clients]).collect()
     }
 
-    fn start_node(&self, number: usize) {
+    pub(crate) fn start_node(&self, number: usize) {
         let node = &mut lock(&self.nodes)[number - 1];
         if !node.is_running()
             && let Err(error) = node.start(&self.network, &self.records)

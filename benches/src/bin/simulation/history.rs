@@ -9,6 +9,7 @@ use crate::{
     node::{Node, lock, node_id, virtual_storage},
     plan::Plan,
     records::{Ending, Records, Time},
+    reports,
     search::Ended,
     seeded,
     supervisor::Supervisors,
@@ -231,7 +232,11 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
     if timeout(MEMORY_WITHIN, falls).await.is_err() {
         records.broken(format_args!("{} kB are still in use that were not before the faults", grown() / 1_024));
     }
-    Ok((served_after, grown()))
+    let grown = grown();
+    if plan.checks_reports {
+        reports::check(&world, &channels, seed).await?;
+    }
+    Ok((served_after, grown))
 }
 
 /// Waits until each supervisor works, and the follower knows each change.

@@ -26,6 +26,7 @@ mod node;
 mod plan;
 mod races;
 mod records;
+mod reports;
 mod search;
 mod seeded;
 mod supervisor;

@@ -30,6 +30,8 @@ pub(crate) struct Plan {
     pub(crate) repeats: bool,
     /// Maximum number of copies to and from one node. With one, the primary is often busy.
     pub(crate) copies_per_node: u32,
+    /// Whether reports are compared with calls at the end. That takes about as long as the faults.
+    pub(crate) checks_reports: bool,
     /// Each phase begins when all before is over.
     pub(crate) phases: Vec<Phase>,
 }
@@ -159,7 +161,8 @@ impl Plan {
         let (clients, repeats) = ([1, 1, 2, 3][random.usize(..4)], random.bool());
         let pause = [20, 50, 200, 1_000][random.usize(..4)];
         let copies_per_node = [1, 4][random.usize(..2)];
-        Plan { supervisors, nodes, repositories, clients, pause, repeats, copies_per_node, phases }
+        let checks_reports = random.u8(..3) == 0;
+        Plan { supervisors, nodes, repositories, clients, pause, repeats, copies_per_node, checks_reports, phases }
     }
 
     /// The numbers of all steps and losses.

@@ -10,7 +10,7 @@ use super::super::{
 use clap::Args;
 use quorate_server::{
     model::{Answer, ManualCopy, Node, OutdatedReplica, OutdatedReplicaPage, RecordedCopy},
-    words::count,
+    words::{count, duration},
 };
 use std::collections::BTreeSet;
 
@@ -65,10 +65,15 @@ pub(super) async fn outdated(
             let path = format!("copies?virtual_storage={}{only}{after}", encoded(&of));
             let page: Answer<OutdatedReplicaPage> = decode(&client.get(&path).await?)?;
             let Answer { v, from, source, age_ms, data: OutdatedReplicaPage { replicas, next, .. } } = page;
-            let rows = Rows {
+            let mut rows = Rows {
                 header: vec!["REPOSITORY", "NODE", "GENERATION", "EPOCH", "BEHIND", "UP TO DATE"],
                 rows: replicas.iter().map(row).collect(),
             };
+            // Scripts read the last column of tab-separated output as the rest of the line.
+            if printer.output == Output::Table {
+                rows.header.push("ATTEMPTS");
+                rows.rows.iter_mut().zip(&replicas).for_each(|(row, replica)| row.push(attempts(replica)));
+            }
             match printer.output {
                 Output::Json => {
                     let whole = whole.get_or_insert(Answer { v, from, source, age_ms, data: Vec::new() });
@@ -98,6 +103,12 @@ fn row(of: &OutdatedReplica) -> Vec<String> {
     let behind = of.behind.map_or_else(|| "no data".to_owned(), |writes| writes.to_string());
     let epoch = of.epoch.clone().unwrap_or_default();
     vec![of.path.clone(), of.node.clone(), of.generation.to_string(), epoch, behind, of.up_to_date.join(" ")]
+}
+
+fn attempts(of: &OutdatedReplica) -> String {
+    let Some(attempts) = &of.attempts else { return String::new() };
+    let why = attempts.error.as_deref().unwrap_or("written to meanwhile");
+    format!("{} in {}: {why}", attempts.count, duration(attempts.age_ms))
 }
 
 /// Records a copy. Does not ask: scripts call it after each copy, and a generation is never lowered.

@@ -1,0 +1,107 @@
+//! Reports are promises: in a quiet cluster each repository does what they say, and a forecast says what then happens.
+
+use crate::{
+    client::{list, put},
+    faults::World,
+    node::{lock, node_id},
+    records::Ending,
+};
+use quorate::{
+    Supervisor,
+    rules::{election::Target, ids::RepositoryId, quorum::Access},
+};
+use std::{collections::BTreeSet, error::Error, time::Duration};
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+/// Number of changes, after each of which reports are checked.
+const ROUNDS: usize = 4;
+/// Time after a change in which votes, elections and copies end.
+const QUIET_AFTER: Duration = Duration::from_secs(4);
+/// How long a call may take that succeeds.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Changes the cluster a few times, and leaves it damaged.
+pub(crate) async fn check(world: &World, routers: &[Channel], seed: u64) -> Result<(), Box<dyn Error>> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    for _ in 0..ROUNDS {
+        let running = world.supervisors.all();
+        let (_, asked) = random.choice(&running).ok_or("no supervisor runs")?;
+        change(world, &asked.supervisor, &mut random).await?;
+        for (path, repository) in world.repositories.iter() {
+            let router = random.choice(routers).ok_or("no router")?;
+            let reported = asked.supervisor.repository_access(&Target::Id(*repository)).await?;
+            let seen = experience(world, router, path, *repository).await;
+            if seen != reported.access {
+                world.records.broken(format_args!("{path} is {seen:?}, and is reported as {reported:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns when the cluster is quiet again.
+async fn change(world: &World, at: &Supervisor, random: &mut fastrand::Rng) -> Result<(), Box<dyn Error>> {
+    let nodes = world.count.1;
+    let node = random.usize(1..=nodes);
+    match random.u8(..8) {
+        0 => {
+            world.say("failover is paused");
+            at.pause_failover(Duration::from_secs(600), "operator", "simulated").await?;
+        }
+        1 => {
+            world.say(format!("g{node} gets priority 0"));
+            at.storage_priority(&node_id(node), 0).await?;
+        }
+        2 | 3 => {
+            let (path, repository) = random.choice(world.repositories.iter()).ok_or("no repository")?;
+            let assigned = at.replication_factor_set(&Target::Id(*repository), u32::try_from(node)?).await;
+            world.say(format!("{path} gets {node} replicas: {assigned:?}"));
+        }
+        4 => {
+            world.say(format!("g{node} runs"));
+            world.start_node(node);
+        }
+        _ => return fail(world, at, [node, random.usize(1..=nodes)].into()).await,
+    }
+    sleep(QUIET_AFTER).await;
+    Ok(())
+}
+
+/// Kills nodes, and compares the forecast with what follows.
+async fn fail(world: &World, at: &Supervisor, nodes: BTreeSet<usize>) -> Result<(), Box<dyn Error>> {
+    let forecast = at.what_if(&nodes.iter().copied().map(node_id).collect()).await?;
+    let before = at.access_counts().await?;
+    world.say(format!("nodes {nodes:?} die: {before:?}, {forecast:?}"));
+    for number in nodes {
+        lock(&world.nodes)[number - 1].kill(&world.network)?;
+    }
+    sleep(QUIET_AFTER).await;
+    let after = at.access_counts().await?;
+    let predicted = (before.unavailable + forecast.unavailable, before.under_replicated + forecast.under_replicated);
+    let is_right = (after.unavailable, after.under_replicated) == predicted
+        && after.readable_only <= before.readable_only + forecast.readable_only
+        && after.readable_only + forecast.unavailable >= before.readable_only + forecast.readable_only
+        && after.writable + forecast.readable_only <= before.writable;
+    if !is_right {
+        world.records.broken(format_args!("{before:?} became {after:?}, and the forecast was {forecast:?}"));
+    }
+    Ok(())
+}
+
+async fn experience(world: &World, router: &Channel, path: &str, repository: RepositoryId) -> Access {
+    let entry = world.records.sent(repository.0);
+    let written = put(router.clone(), path, entry, "report", PATIENCE).await;
+    world.records.ended(entry, if written.is_ok() { Ending::Acknowledged } else { Ending::Unknown }, 1);
+    let read = timeout(PATIENCE, list(router.clone(), path, false)).await.is_ok_and(|log| log.is_ok());
+    world.say(format!("{path}: write {written:?}, read {read}"));
+    match (written.is_ok(), read) {
+        (true, true) => Access::Writable,
+        (false, true) => Access::ReadableOnly,
+        (false, false) => Access::Unavailable,
+        (true, false) => {
+            world.records.broken(format_args!("{path} can be written and not read"));
+            Access::Writable
+        }
+    }
+}
