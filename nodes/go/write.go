@@ -26,14 +26,17 @@ import (
 // apply is not run for a request stream that has broken off. If apply reads the stream itself, it must fail when Recv does: otherwise
 // Write fails and forwards nothing, but what apply has stored stays on this node, and replicas may copy it.
 //
-// A write that has got its turn runs to its end, even if ctx ends. It waits for the replicas that it needs until the deadline of ctx, or five
-// minutes without one, and for the others half a second plus the time that it has taken.
+// A write that has got its turn runs to its end, even if ctx ends. It waits for the replicas that it needs until the deadline of ctx, or
+// five minutes without one, and for the others half a second plus the time that it has taken.
 func Write[Reply any](
 	ctx context.Context, node *Node,
 	apply func(repository Repository) (Reply, error),
 	forward func(ctx context.Context, replica *grpc.ClientConn) error,
 ) (reply Reply, err error) {
 	c, err := callOf(ctx)
+	if err == nil {
+		err = c.brokenOff()
+	}
 	if err != nil {
 		return reply, err
 	}

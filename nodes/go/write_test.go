@@ -173,7 +173,7 @@ func TestWaitForTheDataLockEndsWithoutADeadline(t *testing.T) {
 func TestRefusalOfASecondWriteDoesNotSayThatTheCallHadNoEffect(t *testing.T) {
 	g1 := start(t, "g1")
 	apply := func(Repository) (any, error) { return nil, nil }
-	ctx := grpc.NewContextWithServerTransportStream(incoming(g1.under("1.1")), anyStream{})
+	ctx := grpc.NewContextWithServerTransportStream(incoming(g1.under("1.1", copiesKey, "1")), anyStream{})
 	_, _ = g1.node.unary(ctx, nil, &grpc.UnaryServerInfo{FullMethod: "/test.Blobs/Put"}, func(ctx context.Context, _ any) (any, error) {
 		_, err := Write(ctx, g1.node, apply, nil)
 		ok(t, err)
