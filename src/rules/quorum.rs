@@ -32,7 +32,7 @@ impl From<Option<u32>> for WriteQuorum {
 /// What clients can do with a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
-    /// Nothing: no healthy node has all writes.
+    /// Nothing that can be promised: no healthy node has all writes, or none of them can be primary.
     Unavailable,
     /// Only read: there is no write quorum.
     ReadableOnly,

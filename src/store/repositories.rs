@@ -69,7 +69,8 @@ pub trait RepositoryStore: Send + Sync {
         generation: Generation,
     ) -> Answer<'a, Outcome<()>>;
     /// Raises one replica's generation after a copy, like [`generation_set`](RepositoryStore::generation_set), but keeps a
-    /// higher one, and creates no row for an outdated copy. Default: `generation_set`, which could lower a generation that another copy raised at the same moment.
+    /// higher one, and creates no row for an outdated copy. Default: `generation_set`, which could lower a generation that another copy
+    /// raised at the same moment.
     fn copy_record<'a>(
         &'a self,
         repository: RepositoryId,

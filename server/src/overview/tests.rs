@@ -78,7 +78,7 @@ fn without_failover_repositories_of_a_dead_primary_cannot_be_written() {
     let status = build(&Facts { failover: false, ..known }).data.overview.status;
     assert_eq!(status.headline, "7 of 12 repositories cannot be written. All others are served.");
     let waiting = status.problems.iter().find(|problem| problem.text.starts_with("7 repositories")).unwrap();
-    assert_eq!(waiting.text, "7 repositories are readable only: no usable primary, and no automatic failover.");
+    assert_eq!(waiting.text, "7 repositories are unavailable: no usable primary, and no automatic failover.");
     assert_eq!((status.level, waiting.level), (Level::Critical, Level::Critical));
 }
 

@@ -33,30 +33,54 @@ impl Attempt {
     }
 }
 
+/// Why a write that its primary has applied does not count.
+pub(super) enum Uncounted {
+    /// The response does not say who has applied it.
+    NoStorages,
+    Refused(Error),
+}
+
 impl Calls {
-    /// Returns when the write counts. `metadata`: the trailers and headers of its response.
+    /// Returns when the write of a client counts. `metadata`: the trailers and headers of its response.
     pub(super) async fn acknowledge(
         &self,
         target: &Target,
         attempt: &Attempt,
         metadata: [&HeaderMap; 2],
     ) -> Result<(), Status> {
-        let applied = metadata.into_iter().find_map(|of| applied(of, &attempt.primary.storage)).ok_or_else(|| {
-            let what = format!(
-                "{} did not say in the trailer `{APPLIED_KEY}` which storages applied the write, so it does not count",
-                attempt.primary.storage
-            );
-            refusal::status(Code::FailedPrecondition, APPLIED_MISSING, what)
-        })?;
-        let mut write = Written::new(Primary::clone(&attempt.primary), applied);
+        let error = match self.record(target, attempt, metadata).await {
+            Ok(()) => return Ok(()),
+            Err(Uncounted::Refused(error)) => error,
+            Err(Uncounted::NoStorages) => {
+                let what = format!(
+                    "{} did not say in the trailer `{APPLIED_KEY}` which storages applied the write, so it does not count",
+                    attempt.primary.storage
+                );
+                return Err(refusal::status(Code::FailedPrecondition, APPLIED_MISSING, what));
+            }
+        };
+        if matches!(error, Error::TooFewCopies { .. })
+            && !self.write_failed(attempt, WriteFailure::Replication)
+            && Box::pin(self.copy_write(target, &attempt.primary)).await
+        {
+            return Ok(());
+        }
+        Err(refusal::outcome_unknown(Status::aborted(error.to_string())))
+    }
+
+    /// Has the database record which storages have applied a write.
+    pub(super) async fn record(
+        &self,
+        target: &Target,
+        attempt: &Attempt,
+        metadata: [&HeaderMap; 2],
+    ) -> Result<(), Uncounted> {
+        let applied = metadata.into_iter().find_map(|of| applied(of, &attempt.primary.storage));
+        let mut write = Written::new(Primary::clone(&attempt.primary), applied.ok_or(Uncounted::NoStorages)?);
         (write.copies, write.learners) = (self.options.copies, attempt.learners.clone());
         let storing = store(self.supervisor.clone(), write, Instant::now() + self.options.hold);
         // Nothing is returned after a panic.
-        let stored = self.background.run(storing).await.unwrap_or(Err(Error::Stopped));
-        if matches!(stored, Err(Error::TooFewCopies { .. })) {
-            self.write_failed(attempt, WriteFailure::Replication);
-        }
-        stored.map_err(|error| refusal::outcome_unknown(Status::aborted(error.to_string())))?;
+        self.background.run(storing).await.unwrap_or(Err(Error::Stopped)).map_err(Uncounted::Refused)?;
         self.reconciler.settle(target, attempt.began);
         Ok(())
     }

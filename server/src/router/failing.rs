@@ -71,9 +71,10 @@ pub(super) fn evidence(status: &Status) -> Option<WriteFailure> {
 }
 
 impl Calls {
-    pub(super) fn write_failed(&self, Attempt { primary, began, .. }: &Attempt, failure: WriteFailure) {
+    /// Returns whether the evidence is enough to replace the primary.
+    pub(super) fn write_failed(&self, Attempt { primary, began, .. }: &Attempt, failure: WriteFailure) -> bool {
         if !self.options.replace_failing_primary {
-            return;
+            return false;
         }
         let (mut streaks, now) = (self.failing.streaks(), Instant::now());
         if streaks.len() >= KEPT_MAX {
@@ -82,16 +83,16 @@ impl Calls {
         let new = || Streak { epoch: primary.epoch, count: 0, first_sent: *began, last_failed: now, requested: None };
         let streak = streaks.entry(primary.repository).or_insert_with(new);
         if streak.epoch > primary.epoch {
-            return;
+            return false;
         } else if streak.epoch < primary.epoch || now - streak.last_failed > FORGOTTEN {
             *streak = new();
         }
         (streak.count, streak.last_failed) = (streak.count.saturating_add(1), now);
         let failed = FailedWrites { failure, count: streak.count, lasting: now - streak.first_sent };
         if !failed.is_conclusive() || streak.requested.is_some_and(|at| now - at < INTERVAL) {
-            return;
+            return failed.is_conclusive();
         }
-        let Ok(permit) = Arc::clone(&self.failing.requests).try_acquire_owned() else { return };
+        let Ok(permit) = Arc::clone(&self.failing.requests).try_acquire_owned() else { return true };
         streak.requested = Some(now);
         let (supervisor, primary) = (self.supervisor.clone(), Arc::clone(primary));
         self.background.spawn(async move {
@@ -101,5 +102,6 @@ impl Calls {
             }
             drop(permit);
         });
+        true
     }
 }

@@ -211,7 +211,12 @@ impl Calls {
                 self.without_primary(&call.target, &error).await.ok_or_else(|| Failed::of(&error, &call.path))?
             }
         };
-        if replicas.stale.is_some() && (wants_primary || !self.options.stale_reads) {
+        let may_be_stale = async || {
+            !wants_primary
+                && self.options.stale_reads
+                && self.supervisor.reaches_most_replicas(&call.target).await.unwrap_or(true)
+        };
+        if replicas.stale.is_some() && !may_be_stale().await {
             return Err(self.unconfirmed(call));
         }
         Ok(replicas)

@@ -4,7 +4,7 @@
 //! that changes nothing, `quorate.node.v1.Node/Reconcile`, until the database acknowledges it.
 
 use super::{
-    acknowledge,
+    acknowledge::{Attempt, Uncounted},
     call::{Call, Retries},
     metadata::{PATH_KEY, encoded},
     record::Record,
@@ -18,7 +18,11 @@ use http_body_util::Full;
 use quorate::{
     Error,
     fencing::FenceRefusal,
-    rules::{election::Target, health::error_tracker::Traffic, ids::Storage},
+    rules::{
+        election::{Primary, Target, WriteFailure},
+        health::error_tracker::Traffic,
+        ids::Storage,
+    },
     telemetry::Meter,
 };
 use std::{
@@ -38,6 +42,8 @@ const METHOD: &str = "/quorate.node.v1.Node/Reconcile";
 const PAUSE: Duration = Duration::from_secs(1);
 /// Maximum time of an attempt. The primary waits up to ten seconds for an earlier write.
 const ATTEMPT_MAX: Duration = Duration::from_secs(15);
+/// How long a client waits for the copies of a write that too few replicas have applied.
+const COPY_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of attempts at a time.
 const CONCURRENCY: usize = 32;
 /// Maximum number of repositories that wait.
@@ -117,7 +123,7 @@ impl Reconciler {
                 }
                 target = this.next(), if attempts.len() < CONCURRENCY => attempts.push(async {
                     let began = Instant::now();
-                    if timeout(ATTEMPT_MAX, reconcile(&calls, &target)).await == Ok(Attempt::Last) {
+                    if timeout(ATTEMPT_MAX, reconcile(&calls, &target)).await.is_ok_and(|ended| ended != Ended::Failed) {
                         this.settle(&target, began);
                     }
                     target
@@ -138,34 +144,55 @@ impl Pending {
     }
 }
 
+/// How an attempt has ended.
 #[derive(PartialEq, Eq)]
-enum Attempt {
-    /// It has succeeded, or never will.
-    Last,
+enum Ended {
+    Acknowledged,
     Failed,
+    /// No later one would succeed.
+    Hopeless,
 }
 
-async fn reconcile(calls: &Calls, target: &Target) -> Attempt {
-    let Some(mut call) = call(calls, target) else { return Attempt::Last };
+impl Calls {
+    /// Has the replicas copy a primary that has applied a write, and returns whether that gave it a write quorum. A replica that has
+    /// crashed refuses the next write, although neither its primary nor the database could know that.
+    pub(super) async fn copy_write(&self, target: &Target, primary: &Arc<Primary>) -> bool {
+        let Some(call) = call(self, target) else { return false };
+        timeout(COPY_MAX, reconcile_at(self, call, Arc::clone(primary))).await == Ok(Ended::Acknowledged)
+    }
+}
+
+async fn reconcile(calls: &Calls, target: &Target) -> Ended {
+    let Some(call) = call(calls, target) else { return Ended::Hopeless };
     let Ok(primary) = calls.confirmed_primary(&call, false).await else {
         let is_gone = matches!(calls.supervisor.primary(target).await, Err(Error::RepositoryNotFound));
-        return if is_gone { Attempt::Last } else { Attempt::Failed };
+        return if is_gone { Ended::Hopeless } else { Ended::Failed };
     };
-    let mut attempt = acknowledge::Attempt::new(Arc::clone(&primary));
+    reconcile_at(calls, call, primary).await
+}
+
+async fn reconcile_at(calls: &Calls, mut call: Call, primary: Arc<Primary>) -> Ended {
+    let mut attempt = Attempt::new(Arc::clone(&primary));
     let mut response = match calls.send_write(&mut call, &mut attempt).await {
         Ok(response) => response,
-        Err(failed) => return if failed.failure == Failure::Final { Attempt::Last } else { Attempt::Failed },
+        Err(failed) => return if failed.failure == Failure::Final { Ended::Hopeless } else { Ended::Failed },
     };
     let finished = response.finish().await;
-    let (Ok(()), Some(trailers)) = (finished, response.trailers()) else { return Attempt::Failed };
+    let (Ok(()), Some(trailers)) = (finished, response.trailers()) else { return Ended::Failed };
     let status = response::status(trailers);
     match status.code() {
-        Code::Ok => match calls.acknowledge(target, &attempt, [trailers, &response.head.headers]).await {
-            Err(status) if status.code() == Code::Aborted => Attempt::Failed,
-            Ok(()) | Err(_) => Attempt::Last,
+        Code::Ok => match calls.record(&call.target, &attempt, [trailers, &response.head.headers]).await {
+            Ok(()) => Ended::Acknowledged,
+            Err(Uncounted::NoStorages) => Ended::Hopeless,
+            Err(Uncounted::Refused(error)) => {
+                if matches!(error, Error::TooFewCopies { .. }) {
+                    calls.write_failed(&attempt, WriteFailure::Replication);
+                }
+                Ended::Failed
+            }
         },
-        Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::FailedPrecondition => Attempt::Failed,
-        _ if FenceRefusal::refused_by(&status).is_some() => Attempt::Failed,
+        Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::FailedPrecondition => Ended::Failed,
+        _ if FenceRefusal::refused_by(&status).is_some() => Ended::Failed,
         _ => {
             if calls.reconciler.pending().unable.insert(primary.storage.clone()) {
                 let (node, status) = (primary.storage.as_str(), status.message());
@@ -175,7 +202,7 @@ async fn reconcile(calls: &Calls, target: &Target) -> Attempt {
                     "the node does not reconcile replicas after writes that were not acknowledged"
                 );
             }
-            Attempt::Last
+            Ended::Hopeless
         }
     }
 }

@@ -75,6 +75,15 @@ async fn replicas_become_equal_after_a_write_that_was_not_acknowledged() {
 }
 
 #[actix::test]
+async fn a_write_that_its_replicas_refuse_counts_once_they_have_copied_it() {
+    let (world, client) = world().await;
+    world.nodes[1..].iter().for_each(|node| node.set(|state| state.refuses_writes = true));
+    assert_eq!(client.call("Put", &[], b"copied").await.status.code(), Code::Ok);
+    assert!(world.nodes[1..].iter().any(|node| node.list("a") == ["first", "copied"]));
+    world.end().await;
+}
+
+#[actix::test]
 async fn a_replica_that_misses_a_write_whose_client_has_gone_is_recorded_as_outdated() {
     let (world, client) = world().await;
     world.nodes[0].set(|state| state.is_blocked = true);

@@ -30,6 +30,8 @@ pub struct State {
     pub is_blocked: bool,
     /// Whether writes and copies fail.
     pub is_full: bool,
+    /// Whether writes fail, and copies do not.
+    pub refuses_writes: bool,
 }
 
 #[derive(Clone, Default)]
@@ -100,6 +102,9 @@ impl Data {
         let takes = self.0.borrow().takes;
         tokio::time::sleep(takes).await;
         self.ensure_space()?;
+        if self.0.borrow().refuses_writes {
+            return Err(Status::unavailable("it has just started"));
+        }
         self.0.send_modify(|state| state.lists.entry(path).or_default().push(entry));
         Ok(Bytes::new())
     }

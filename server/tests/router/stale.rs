@@ -56,6 +56,20 @@ async fn a_setting_forbids_stale_reads() {
 }
 
 #[actix::test]
+async fn a_router_that_has_lost_the_database_and_most_replicas_serves_no_read() {
+    let (world, client) = without_database(true).await;
+    let reached = async || world.supervisor.synced_nodes(&target("a")).await.unwrap().len();
+    world.nodes[2].kill();
+    wait::until_async("g3 is out of reach", LIMIT, async || reached().await == 2).await;
+    assert_eq!(client.call("Find", &[], b"").await.status.code(), Code::Ok);
+    world.nodes[1].kill();
+    wait::until_async("g2 is out of reach", LIMIT, async || reached().await == 1).await;
+    assert_eq!(client.call("Find", &[], b"").await.reason(), reason(Code::Unavailable, "NO_NODE"));
+    world.store.heal();
+    world.end().await;
+}
+
+#[actix::test]
 async fn a_read_names_no_source_that_has_lost_its_data() {
     let world = World::scripted(|_| {}, async |_| succeeds(b"")).await;
     world.supervisor.pause_failover(Duration::from_secs(600), "ann", "test").await.unwrap();

@@ -6,7 +6,7 @@ use crate::rules::{
     health::{QuorumPolicy, Verdict},
     ids::{NodeId, Storage, VirtualStorage},
     quorum::{Access, ReplicaSet, WriteQuorum},
-    settings::{Settings, WithoutCandidate},
+    settings::Settings,
 };
 use std::{
     cell::OnceCell,
@@ -118,8 +118,6 @@ pub struct Conditions {
     /// Whether the database is stale or does not answer. It then acknowledges no write and records no election.
     pub is_database_unusable: bool,
     nodes: BTreeMap<VirtualStorage, Nodes>,
-    /// Whether a primary that cannot stay is removed although there is no candidate.
-    demotes: bool,
 }
 
 impl Conditions {
@@ -131,8 +129,7 @@ impl Conditions {
         storages: &BTreeMap<NodeId, StorageAttributes>,
         settings: &Settings,
     ) -> Self {
-        let mut conditions =
-            Self { demotes: settings.without_candidate == WithoutCandidate::Demote, ..Self::default() };
+        let mut conditions = Self::default();
         for (node, verdict) in nodes {
             let mut attributes = storages.get(&node).copied().unwrap_or_default();
             if settings.policy == QuorumPolicy::Half {
@@ -303,21 +300,18 @@ impl Subject<'_> {
         let (conditions, (replicas, quorum)) = (self.conditions, self.replicas());
         let ready = self.up_to_date(Verdict::Healthy).map(|(storage, _)| storage).filter(|storage| !fails(storage));
         let ready: BTreeSet<Storage> = ready.cloned().collect();
-        let leaderless = self.without_primary(&ready, fails);
-        let obstacle = match replicas.access(*quorum, &ready) {
-            Access::Unavailable => Some(Obstacle::NoCopy),
-            Access::ReadableOnly => Some(Obstacle::NoQuorum),
-            Access::Writable => leaderless.or(conditions.is_database_unusable.then_some(Obstacle::Database)),
+        // Without a primary no read can be promised: a replica serves one only after it has compared its data with the primary's.
+        let (access, obstacle) = match (replicas.access(*quorum, &ready), self.without_primary(&ready, fails)) {
+            (Access::Unavailable, _) => (Access::Unavailable, Some(Obstacle::NoCopy)),
+            (_, Some(leaderless)) => (Access::Unavailable, Some(leaderless)),
+            (Access::ReadableOnly, None) => (Access::ReadableOnly, Some(Obstacle::NoQuorum)),
+            (Access::Writable, None) if conditions.is_database_unusable => {
+                (Access::ReadableOnly, Some(Obstacle::Database))
+            }
+            (Access::Writable, None) => (Access::Writable, None),
         };
-        // A read carries the epoch of the recorded primary, even if that is down. Without one no node can be read.
-        let is_demoted = leaderless == Some(Obstacle::NoCandidate) && conditions.demotes && conditions.fails_over();
-        let has_no_epoch = leaderless.is_some() && (self.state.primary.is_none() || is_demoted);
         Assessment {
-            access: match obstacle {
-                None => Access::Writable,
-                Some(why) if why == Obstacle::NoCopy || has_no_epoch => Access::Unavailable,
-                Some(_) => Access::ReadableOnly,
-            },
+            access,
             obstacle,
             is_under_replicated: replicas.is_under_replicated(*quorum, &ready),
             copies: replicas.copies(&ready),

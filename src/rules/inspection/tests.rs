@@ -4,7 +4,7 @@ use crate::rules::{
     health::Verdict,
     ids::{NodeId, Storage},
     quorum::{Access::*, WriteQuorum},
-    settings::{Profile, Settings, WithoutCandidate},
+    settings::{Profile, Settings},
 };
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ fn state(primary: &str, up_to_date: &str, outdated: &str, assigned: &str) -> Rep
 }
 
 /// One letter for each of g1, g2, …: `+` healthy, `-` down, `?` undecided, `0` priority 0, `d` draining. Writes need a majority.
-fn under(letters: &str, settings: &Settings) -> Conditions {
+fn cluster(letters: &str) -> Conditions {
     let named = || nodes("123456789").into_iter().zip(letters.chars());
     let verdict = |letter| match letter {
         '-' => Verdict::Unhealthy,
@@ -33,13 +33,13 @@ fn under(letters: &str, settings: &Settings) -> Conditions {
     let attributes =
         |letter| StorageAttributes { priority: i32::from(letter != '0'), draining: letter == 'd', penalised: false };
     let storages = named().map(|(node, letter)| (node, attributes(letter))).collect();
-    let mut conditions = Conditions::new(named().map(|(node, letter)| (node, verdict(letter))), &storages, settings);
+    let mut conditions = Conditions::new(
+        named().map(|(node, letter)| (node, verdict(letter))),
+        &storages,
+        &Settings::of(Profile::Default),
+    );
     conditions.demands.setting = Some(WriteQuorum::Majority);
     conditions
-}
-
-fn cluster(letters: &str) -> Conditions {
-    under(letters, &Settings::of(Profile::Default))
 }
 
 #[test]
@@ -50,14 +50,15 @@ fn a_repository_is_writable_only_with_a_write_quorum_and_a_primary() {
         ("+--", All, "1", ReadableOnly, Some(NoQuorum)),
         ("---", All, "1", Unavailable, Some(NoCopy)),
         ("+-+", Planned, "1", Writable, None),
-        ("-++", Planned, "1", ReadableOnly, Some(NoFailover)),
+        ("-++", Planned, "1", Unavailable, Some(NoFailover)),
         ("+++", Planned, "", Writable, None),
-        ("-++", Off, "1", ReadableOnly, Some(NoFailover)),
+        ("-++", Off, "1", Unavailable, Some(NoFailover)),
         ("+++", Off, "", Unavailable, Some(NoFailover)),
         ("000", All, "1", Writable, None),
-        ("-00", All, "1", ReadableOnly, Some(NoCandidate)),
+        ("-00", All, "1", Unavailable, Some(NoCandidate)),
         ("000", All, "", Unavailable, Some(NoCandidate)),
-        ("?++", All, "1", ReadableOnly, Some(PrimaryUndecided)),
+        ("--0", All, "1", Unavailable, Some(NoCandidate)),
+        ("?++", All, "1", Unavailable, Some(PrimaryUndecided)),
     ] {
         let mut conditions = cluster(letters);
         conditions.elections = elections;
@@ -67,19 +68,13 @@ fn a_repository_is_writable_only_with_a_write_quorum_and_a_primary() {
 }
 
 #[test]
-fn a_stale_database_leaves_reads_of_repositories_with_a_recorded_primary() {
+fn a_stale_database_leaves_reads_of_repositories_with_a_healthy_primary() {
     let mut conditions = cluster("-++");
     conditions.is_database_unusable = true;
-    for (primary, access) in [("1", ReadableOnly), ("2", ReadableOnly), ("", Unavailable)] {
+    for (primary, access) in [("1", Unavailable), ("2", ReadableOnly), ("", Unavailable)] {
         let found = conditions.assess(&state(primary, "123", "", ""));
         assert_eq!((found.access, found.obstacle), (access, Some(Database)), "{primary:?}");
     }
-}
-
-#[test]
-fn a_repository_whose_primary_is_demoted_cannot_be_read() {
-    let settings = Settings { without_candidate: WithoutCandidate::Demote, ..Settings::of(Profile::Default) };
-    assert_eq!(under("-00", &settings).assess(&state("1", "123", "", "")).access, Unavailable);
 }
 
 #[test]

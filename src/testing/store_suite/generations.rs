@@ -39,8 +39,8 @@ pub async fn a_copy_raises_its_replica(store: Arc<dyn Store>) {
         assert_eq!(world.generation_of(id, "g3").await, Some(copied));
     }
     assert_eq!(world.facts(id).await.generation, Some(Generation(3)));
-    done("create", world.store.copy_record(id, Some(&fence), &storage("g9"), Generation(1)).await);
-    assert_eq!(world.generation_of(id, "g9").await, Some(Generation(1)));
+    done("create", world.store.copy_record(id, Some(&fence), &storage("g9"), Generation(3)).await);
+    assert_eq!(world.generation_of(id, "g9").await, Some(Generation(3)));
     let old = Fence { primary: storage("g2"), ..fence };
     let refused = ok("record", world.store.copy_record(id, Some(&old), &storage("g3"), Generation(3)).await);
     assert!(matches!(refused, Outcome::Stale(_)), "{refused:?}");

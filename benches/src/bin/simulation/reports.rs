@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate::{
     Supervisor,
-    rules::{election::Target, ids::RepositoryId, quorum::Access},
+    rules::{election::Target, health::Verdict, ids::RepositoryId, quorum::Access},
 };
 use std::{collections::BTreeSet, error::Error, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -16,14 +16,17 @@ use tonic::transport::Channel;
 
 /// Number of changes, after each of which reports are checked.
 const ROUNDS: usize = 4;
-/// Time after a change in which votes, elections and copies end.
-const QUIET_AFTER: Duration = Duration::from_secs(4);
+/// Time after a change in which all verdicts must be right.
+const AGREED_WITHIN: Duration = Duration::from_secs(30);
+/// Time after that in which elections and copies end.
+const QUIET_AFTER: Duration = Duration::from_secs(3);
 /// How long a call may take that succeeds.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Changes the cluster a few times, and leaves it damaged.
 pub(crate) async fn check(world: &World, routers: &[Channel], seed: u64) -> Result<(), Box<dyn Error>> {
     let mut random = fastrand::Rng::with_seed(seed);
+    until_quiet(world).await;
     for _ in 0..ROUNDS {
         let running = world.supervisors.all();
         let (_, asked) = random.choice(&running).ok_or("no supervisor runs")?;
@@ -32,12 +35,33 @@ pub(crate) async fn check(world: &World, routers: &[Channel], seed: u64) -> Resu
             let router = random.choice(routers).ok_or("no router")?;
             let reported = asked.supervisor.repository_access(&Target::Id(*repository)).await?;
             let seen = experience(world, router, path, *repository).await;
-            if seen != reported.access {
+            // Without a primary some replicas still serve reads.
+            let is_extra =
+                seen == Access::ReadableOnly && reported.access == Access::Unavailable && reported.copies > 0;
+            if seen != reported.access && !is_extra {
                 world.records.broken(format_args!("{path} is {seen:?}, and is reported as {reported:?}"));
             }
         }
     }
     Ok(())
+}
+
+/// Waits until all supervisors know which nodes run, and then for what follows from that. A standby that has taken over can have old votes.
+async fn until_quiet(world: &World) {
+    let knows = |supervisor: &Supervisor| {
+        let (nodes, known) = (lock(&world.nodes), supervisor.health_consensus());
+        let is_up = |number| known.as_ref().is_some_and(|known| known.verdict(&node_id(number)) == Verdict::Healthy);
+        (1..).zip(nodes.iter()).all(|(number, node)| is_up(number) == node.is_running())
+    };
+    let agreed = async {
+        while !world.supervisors.all().iter().all(|(_, running)| knows(&running.supervisor)) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    if timeout(AGREED_WITHIN, agreed).await.is_err() {
+        world.records.broken(format_args!("verdicts are wrong {AGREED_WITHIN:?} after the last change"));
+    }
+    sleep(QUIET_AFTER).await;
 }
 
 /// Returns when the cluster is quiet again.
@@ -64,7 +88,7 @@ async fn change(world: &World, at: &Supervisor, random: &mut fastrand::Rng) -> R
         }
         _ => return fail(world, at, [node, random.usize(1..=nodes)].into()).await,
     }
-    sleep(QUIET_AFTER).await;
+    until_quiet(world).await;
     Ok(())
 }
 
@@ -76,7 +100,7 @@ async fn fail(world: &World, at: &Supervisor, nodes: BTreeSet<usize>) -> Result<
     for number in nodes {
         lock(&world.nodes)[number - 1].kill(&world.network)?;
     }
-    sleep(QUIET_AFTER).await;
+    until_quiet(world).await;
     let after = at.access_counts().await?;
     let predicted = (before.unavailable + forecast.unavailable, before.under_replicated + forecast.under_replicated);
     let is_right = (after.unavailable, after.under_replicated) == predicted
