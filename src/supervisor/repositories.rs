@@ -160,15 +160,25 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Sets how many storages should have a replica, and returns them. The primary is always among them, and
-    /// storages with newer data are preferred. Assignments to storages that are not configured end, except in profile
-    /// `praefect`. Errors: [`Error::VirtualStorageNotFound`], [`Error::RepositoryNotFound`],
-    /// [`Error::ReplicationFactor`], [`Error::Contended`]; nothing was changed then.
+    /// storages with newer data are preferred. Assignments to storages that are not configured stay, and do not count. Errors:
+    /// [`Error::VirtualStorageNotFound`], [`Error::RepositoryNotFound`], [`Error::ReplicationFactor`], [`Error::Contended`]; nothing
+    /// was changed then.
     pub async fn replication_factor_set(&self, target: &Target, factor: u32) -> Result<BTreeSet<Storage>, Error> {
+        self.assign(target, factor, true).await
+    }
+
+    /// Like [`Supervisor::replication_factor_set`], and ends the assignments to storages that are not configured, except in profile
+    /// `praefect`. For a repository that has lost a node for good: it is under-replicated while that node is assigned.
+    pub async fn replication_factor_reset(&self, target: &Target, factor: u32) -> Result<BTreeSet<Storage>, Error> {
+        self.assign(target, factor, self.takes_unfenced()).await
+    }
+
+    async fn assign(&self, target: &Target, factor: u32, keeps_removed: bool) -> Result<BTreeSet<Storage>, Error> {
         self.ensure_configured(target)?;
         for _ in 0..ATTEMPTS_MAX {
             let facts = self.repository(target).await?.facts;
             let configured = self.configured(&facts.virtual_storage);
-            let stays = |storage: &&Storage| configured.contains(*storage) || self.takes_unfenced();
+            let stays = |storage: &&Storage| keeps_removed || configured.contains(*storage);
             let assigned = facts.assignments.iter().filter(stays).cloned().collect();
             let planned = {
                 let data = facts.replicas.iter().map(|replica| (replica.storage.clone(), replica.generation)).collect();

@@ -69,7 +69,7 @@ async fn a_replaced_node_stops_no_write() {
     let one = world.supervisor("s1").await;
     create(&one, "r", &["g1", "g2", "g3"], &["g1", "g2", "g3", "g4"]).await;
     assert_eq!(route(&one, "r").await.unwrap(), 2);
-    let assigned = one.replication_factor_set(&path("r"), 3).await.unwrap();
+    let assigned = one.replication_factor_reset(&path("r"), 3).await.unwrap();
     assert_eq!(assigned, ["g1", "g2", "g4"].map(storage).into());
 }
 
@@ -83,7 +83,7 @@ async fn nodes_that_leave_the_configuration_leave_no_single_copy_until_an_operat
     let alone = Written::new(one.primary(&path("r")).await.unwrap(), [storage("g1")].into());
     let results = one.acknowledge_all(&[alone]).await.unwrap();
     assert!(matches!(results[..], [Err(Error::TooFewCopies { copies: 1, needed: 2 })]), "{results:?}");
-    one.replication_factor_set(&path("r"), 1).await.unwrap();
+    one.replication_factor_reset(&path("r"), 1).await.unwrap();
     wait::until_async("one copy is enough", ms(1_000), async || route(&one, "r").await.is_ok()).await;
 }
 

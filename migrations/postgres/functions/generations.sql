@@ -96,6 +96,13 @@ END $$;
 COMMENT ON FUNCTION quorate_write_record IS
     'Acknowledges a write. `outdated` in the answer is the highest generation of a replica that lacks it.';
 
+CREATE OR REPLACE FUNCTION quorate_write_acknowledge(
+    repository bigint, own_epoch bigint, own_primary text, acknowledged json, copies integer, configured integer
+) RETURNS json LANGUAGE sql VOLATILE AS $$
+    SELECT quorate_write_record(repository, own_epoch, own_primary, acknowledged, copies, configured, NULL, NULL);
+$$;
+COMMENT ON FUNCTION quorate_write_acknowledge IS 'Acknowledges a write for a supervisor that knows no learners.';
+
 CREATE OR REPLACE FUNCTION quorate_generation_increment(
     repository bigint, own_epoch bigint, own_primary text, acknowledged json
 ) RETURNS json LANGUAGE sql VOLATILE AS $$

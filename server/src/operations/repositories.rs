@@ -35,7 +35,7 @@ pub(super) async fn replication_factor<C: Clone + Send + Sync + 'static>(
     }
     let text = format!("The replication factor changes from {} to {factor}.", copies(&before));
     Ok(Prepared::new(text, copies(&before), async move {
-        let after = supervisor.replication_factor_set(&target, factor).await?;
+        let after = supervisor.replication_factor_reset(&target, factor).await?;
         Ok(done(format!("The replication factor is {}.", copies(&after)), copies(&after)))
     }))
 }

@@ -2,7 +2,7 @@ use super::*;
 use std::{collections::BTreeSet, fmt::Write, path::Path};
 
 /// The text that belongs to `VERSION`.
-const CHECKSUM: u64 = 13_311_724_226_178_592_512;
+const CHECKSUM: u64 = 8_735_906_635_968_322_531;
 
 fn folder() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations/postgres"))
