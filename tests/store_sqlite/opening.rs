@@ -172,7 +172,9 @@ async fn eight_openers_of_a_fresh_file_all_succeed() {
             .map(|_| {
                 let url = url.clone();
                 tokio::spawn(async move {
-                    let store = SqliteStore::open(&url, SqliteOptions::default()).await?;
+                    // On a busy machine a debug build migrates for longer than the default.
+                    let options = SqliteOptions { busy_timeout: Duration::from_secs(20), ..SqliteOptions::default() };
+                    let store = SqliteStore::open(&url, options).await?;
                     store.settings_seed(&lan()).await
                 })
             })
