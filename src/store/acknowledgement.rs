@@ -22,16 +22,13 @@ pub struct AppliedWrite {
     pub copies: Copies,
     /// The configured storages, from which [`Copies::MajorityOf`] follows by [`rules::quorum`](crate::rules::quorum). Empty: not known.
     pub configured: BTreeSet<Storage>,
-    /// The storages that were learners when the write was sent. If their first copy has ended since and lacks the write, so that it
-    /// has too few copies, they become learners again.
-    pub learners: BTreeSet<Storage>,
 }
 
 impl AppliedWrite {
     /// Creates a description.
     #[must_use]
     pub fn new(repository: RepositoryId, fence: Fence, applied: BTreeSet<Storage>, copies: Copies) -> Self {
-        Self { repository, fence, applied, copies, configured: BTreeSet::new(), learners: BTreeSet::new() }
+        Self { repository, fence, applied, copies, configured: BTreeSet::new() }
     }
 
     /// The number of copies that it needs in a repository with these assignments and unmarked replicas.

@@ -141,15 +141,10 @@ impl Repository {
     pub(super) fn acknowledge(&mut self, write: &AppliedWrite) -> Result<WriteResult, Refused> {
         let mut after = self.clone();
         let done = after.increment(Some(&write.fence), &write.applied)?;
-        let current = after.up_to_date();
         let copies = u32::try_from(self.up_to_date().intersection(&write.applied).count()).unwrap_or(u32::MAX);
         let needed = self.needed(write);
         if copies < needed {
-            let stays = |storage: &Storage| current.contains(storage) || self.marked.contains(storage);
-            after.replicas.retain(|storage, _| stays(storage) || !write.learners.contains(storage));
-            if copies < after.needed(write) {
-                return Ok(WriteResult::TooFewCopies { copies, needed });
-            }
+            return Ok(WriteResult::TooFewCopies { copies, needed });
         }
         *self = after;
         Ok(WriteResult::Acknowledged(done))

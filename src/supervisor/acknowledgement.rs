@@ -35,15 +35,13 @@ pub struct Written {
     pub applied: BTreeSet<Storage>,
     /// Number of up-to-date replicas that must have applied it. `None`: the majority, by [`rules::quorum`](crate::rules::quorum).
     pub copies: Option<u32>,
-    /// The learners when it was sent, from [`Supervisor::write_quorum`]. It does not need one whose first copy has ended since.
-    pub learners: BTreeSet<Storage>,
 }
 
 impl Written {
     /// A write that the majority must have applied.
     #[must_use]
     pub fn new(primary: Primary, applied: BTreeSet<Storage>) -> Self {
-        Self { primary, applied, copies: None, learners: BTreeSet::new() }
+        Self { primary, applied, copies: None }
     }
 }
 
@@ -87,14 +85,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     fn applied(&self, write: &Written) -> Result<AppliedWrite, Error> {
-        let Written { primary, applied, copies, learners } = write;
+        let Written { primary, applied, copies } = write;
         let (Some(repository), Some(fence)) = (primary.repository, primary.fence()) else {
             return Err(Error::Refused(Refused::FenceRequired));
         };
-        let (configured, learners) = (self.configured(&primary.virtual_storage), learners.clone());
+        let configured = self.configured(&primary.virtual_storage);
         let majority = Copies::MajorityOf(u32::try_from(configured.len()).unwrap_or(u32::MAX));
         let copies = copies.map_or(majority, Copies::AtLeast);
-        Ok(AppliedWrite { repository, fence, applied: applied.clone(), copies, configured, learners })
+        Ok(AppliedWrite { repository, fence, applied: applied.clone(), copies, configured })
     }
 
     /// Acknowledges a write **however few replicas have it**: one copy is enough, and is lost with its node.

@@ -231,19 +231,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let store = self.inner.store.operation_store();
         let store = store.ok_or(Error::Unsupported("this store has no `operation_store`"))?;
         let configured = self.configured(virtual_storage);
-        let zones = self.labels().zones_of(virtual_storage);
+        let (zones, down) = (self.labels().zones_of(virtual_storage), self.down(virtual_storage));
         for one in &mut new {
             if cluster.default_replication_factor > 0 && one.assignments.is_empty() {
                 let existing = one.replicas.iter().filter(|storage| configured.contains(*storage)).cloned().collect();
                 let factor = cluster.default_replication_factor;
-                let assigned = assignment::plan_over_zones(
-                    factor,
-                    &configured,
-                    &existing,
-                    one.primary.as_ref(),
-                    &zones,
-                    random(),
-                )?;
+                let known = (&BTreeMap::new(), &zones, &down);
+                let assigned =
+                    assignment::choose(factor, &configured, &existing, one.primary.as_ref(), known, random())?;
                 one.assignments = assigned.into_iter().collect();
             }
         }

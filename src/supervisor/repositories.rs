@@ -11,8 +11,8 @@ use crate::{
         backoff::Backoff,
         election::{ElectionFacts, Fence, Target, assignment},
         epoch::{Epoch, FactsVersion, Generation},
-        health::QuorumPolicy,
-        ids::{RelativePath, RepositoryId, Storage, VirtualStorage, Voter},
+        health::{QuorumPolicy, Verdict},
+        ids::{NodeId, RelativePath, RepositoryId, Storage, VirtualStorage, Voter},
     },
     store::{
         Acknowledged, COUNT_LIMIT, Created, Deleted, ElectionSnapshot, NewRepository, Outcome, PrimaryChange, Refused,
@@ -20,7 +20,11 @@ use crate::{
     },
     telemetry,
 };
-use std::{collections::BTreeSet, future::Future, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
 
 /// Attempts of a change that conflicts with others before it fails with `Contended`.
@@ -48,9 +52,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if factor > 0 && new.assignments.is_empty() {
             let configured: BTreeSet<Storage> = cluster.nodes.iter().map(|node| node.storage.clone()).collect();
             let existing = new.replicas.iter().filter(|storage| configured.contains(*storage)).cloned().collect();
-            let zones = self.labels().zones_of(&new.virtual_storage);
-            let assigned =
-                assignment::plan_over_zones(factor, &configured, &existing, new.primary.as_ref(), &zones, random())?;
+            let (zones, down) = (self.labels().zones_of(&new.virtual_storage), self.down(&new.virtual_storage));
+            let known = (&BTreeMap::new(), &zones, &down);
+            let assigned = assignment::choose(factor, &configured, &existing, new.primary.as_ref(), known, random())?;
             new.assignments = assigned.into_iter().collect();
         }
         let created = self.change(|| self.inner.store.repository_create(&new)).await?;
@@ -182,7 +186,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             let assigned = facts.assignments.iter().filter(stays).cloned().collect();
             let planned = {
                 let data = facts.replicas.iter().map(|replica| (replica.storage.clone(), replica.generation)).collect();
-                assignment::plan_with_data(factor, &configured, &assigned, facts.primary.as_ref(), &data, random())?
+                let known = (&data, &BTreeMap::new(), &self.down(&facts.virtual_storage));
+                assignment::choose(factor, &configured, &assigned, facts.primary.as_ref(), known, random())?
             };
             let version = self.make_learners(&facts, &planned).await?;
             match self.assignments_replace(facts.repository, version, &planned).await {
@@ -193,11 +198,22 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Err(Error::Contended)
     }
 
+    /// The configured storages that the quorum considers unhealthy.
+    pub(super) fn down(&self, of: &VirtualStorage) -> BTreeSet<Storage> {
+        let Some(known) = self.health_consensus() else { return BTreeSet::new() };
+        let is_down =
+            |storage: &Storage| known.verdict(&NodeId::new(of.clone(), storage.clone())) == Verdict::Unhealthy;
+        self.configured(of).into_iter().filter(is_down).collect()
+    }
+
     /// Removes the records of outdated replicas that are about to be assigned again: as members they would be needed for writes.
     /// Returns the facts version afterwards, or the old one if others have changed the assignments.
     async fn make_learners(&self, facts: &ElectionFacts, planned: &BTreeSet<Storage>) -> Result<FactsVersion, Error> {
         let fence = facts.primary.clone().zip(facts.epoch).map(|(primary, epoch)| Fence { epoch, primary });
-        let returning = assignment::returning(facts, planned);
+        let configured = self.configured(&facts.virtual_storage);
+        let mut down = self.down(&facts.virtual_storage);
+        down.extend(facts.replicas.iter().map(|one| one.storage.clone()).filter(|one| !configured.contains(one)));
+        let returning = assignment::returning(facts, planned, &down);
         if fence.is_none() || returning.is_empty() || self.takes_unfenced() {
             return Ok(facts.facts_version);
         }

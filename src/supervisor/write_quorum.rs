@@ -40,8 +40,6 @@ pub struct WriteTargets<C> {
     pub replicas: Vec<NodeHandle<C>>,
     /// Number of up-to-date replicas that must apply it, the primary among them.
     pub needed: u32,
-    /// For [`Written::learners`](super::Written::learners).
-    pub learners: BTreeSet<Storage>,
 }
 
 /// The replicas of a repository as they were read.
@@ -86,7 +84,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             return Err(Error::NoWriteQuorum { ready: replicas.set.copies(&ready), needed });
         }
         let others = replicas.set.hosts().filter(|storage| **storage != primary.storage).filter_map(node);
-        Ok(WriteTargets { replicas: others.collect(), needed, learners: replicas.set.learners().clone() })
+        Ok(WriteTargets { replicas: others.collect(), needed })
     }
 
     /// A node that the primary can be expected to reach, even if this supervisor does not.

@@ -22,9 +22,7 @@ async fn route(on: &Supervisor<u64>, at: &str) -> Result<u32, Error> {
     let primary = on.primary(&path(at)).await?;
     let targets = on.write_quorum(&primary, WriteQuorum::Majority).await?;
     let applied = targets.replicas.iter().map(|node| node.storage().clone()).chain([primary.storage.clone()]).collect();
-    let mut write = Written::new(primary, applied);
-    write.learners = targets.learners;
-    on.acknowledge_all(&[write]).await?.remove(0).map(|_| targets.needed)
+    on.acknowledge_all(&[Written::new(primary, applied)]).await?.remove(0).map(|_| targets.needed)
 }
 
 async fn create(on: &Supervisor<u64>, at: &str, replicas: &[&str], assigned: &[&str]) {
@@ -56,10 +54,34 @@ async fn replicas_that_are_assigned_again_with_outdated_data_stop_no_write() {
     one.replication_factor_set(&path("r"), 3).await.unwrap();
     wait::until_async("the change is known", LIMIT, async || {
         let primary = one.primary(&path("r")).await.unwrap();
-        one.write_quorum(&primary, WriteQuorum::Majority).await.unwrap().learners.len() == 2
+        one.write_quorum(&primary, WriteQuorum::Majority).await.unwrap().replicas.len() == 2
     })
     .await;
     assert_eq!(route(&one, "r").await.unwrap(), 1);
+}
+
+#[actix::test]
+async fn outdated_replicas_stay_on_record_while_the_only_copy_is_down() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    create(&one, "r", &["g1", "g2", "g3"], &["g1"]).await;
+    route(&one, "r").await.unwrap();
+    world.node("g1").answers(DEAD);
+    verdict(&one, "g1", Verdict::Unhealthy).await;
+    one.replication_factor_set(&path("r"), 3).await.unwrap();
+    assert_eq!(one.repository(&path("r")).await.unwrap().facts.replicas.len(), 3, "none is left to accept");
+}
+
+#[actix::test]
+async fn a_lower_replication_factor_keeps_the_replicas_whose_nodes_are_up() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    world.node("g3").answers(DEAD);
+    verdict(&one, "g3", Verdict::Unhealthy).await;
+    for at in (0..20).map(|number| format!("r{number}")) {
+        create(&one, &at, &["g1", "g2", "g3"], &[]).await;
+        assert!(!one.replication_factor_set(&path(&at), 2).await.unwrap().contains(&storage("g3")));
+    }
 }
 
 #[actix::test]

@@ -1,8 +1,8 @@
 -- Generations of replicas: who has the current data.
 -- `src/store/commit_rules.rs` has the same rules for SQLite and for the store in memory.
 
--- The rule of `src/rules/quorum.rs`. `ignored`: storages whose replicas count as not recorded.
-CREATE OR REPLACE FUNCTION quorate_write_quorum(repository bigint, configured text[], ignored text[]) RETURNS bigint
+-- The rule of `src/rules/quorum.rs`.
+CREATE OR REPLACE FUNCTION quorate_write_quorum(repository bigint, configured text[]) RETURNS bigint
 LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
     assigned text[] := ARRAY(SELECT storage FROM repository_assignments WHERE repository_id = repository);
@@ -13,17 +13,16 @@ BEGIN
     SELECT count(*) FILTER (WHERE storage = ANY (configured) AND (storage = ANY (assigned) OR NOT assigned && configured)),
            count(*) FILTER (WHERE storage <> ALL (configured) AND (storage = ANY (assigned) OR assigned = '{}'))
     INTO members, removed
-    FROM storage_repositories WHERE repository_id = repository AND storage <> ALL (marked || ignored);
+    FROM storage_repositories WHERE repository_id = repository AND storage <> ALL (marked);
     RETURN greatest(members / 2 + 1, least(members + removed, 2));
 END $$;
 COMMENT ON FUNCTION quorate_write_quorum IS 'The number of up-to-date replicas that are a majority for a write.';
 
--- The write needs `copies` up-to-date replicas, or the write quorum among the configured `nodes`; without both one is enough. `learners`
--- are those of the time when it was sent. Earlier versions give only the number `configured`, and need more than half of the assigned
--- storages, or of that number.
+-- The write needs `copies` up-to-date replicas, or the write quorum among the configured `nodes`; without both one is enough. Earlier
+-- versions give only the number `configured`, and need more than half of the assigned storages, or of that number.
 CREATE OR REPLACE FUNCTION quorate_write_record(
     repository bigint, own_epoch bigint, own_primary text, acknowledged json, copies integer, configured integer,
-    nodes text[], learners text[]
+    nodes text[]
 ) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
     held repositories%ROWTYPE;
@@ -33,7 +32,6 @@ DECLARE
     applied bigint;
     moved bigint;
     outdated bigint;
-    demoted text[] := '{}';
 BEGIN
     SELECT * INTO held FROM repositories WHERE repository_id = repository FOR NO KEY UPDATE;
     answer := quorate_fence(held, own_epoch, own_primary);
@@ -49,7 +47,7 @@ BEGIN
         END IF;
     END IF;
     IF nodes <> '{}' THEN
-        needed := quorate_write_quorum(repository, nodes, '{}');
+        needed := quorate_write_quorum(repository, nodes);
     ELSIF configured IS NOT NULL THEN
         SELECT coalesce(nullif(count(*), 0), configured) / 2 + 1 INTO needed
         FROM repository_assignments WHERE repository_id = repository;
@@ -57,13 +55,7 @@ BEGIN
     IF needed IS NOT NULL THEN
         SELECT count(*) INTO applied FROM storage_repositories
         WHERE repository_id = repository AND storage = ANY (storages) AND generation = held.generation;
-        IF applied < needed AND nodes <> '{}' THEN
-            demoted := ARRAY(SELECT storage FROM storage_repositories
-                             WHERE repository_id = repository AND storage = ANY (learners)
-                               AND storage <> ALL (quorate_marked(repository))
-                               AND NOT (storage = ANY (storages) AND generation = held.generation));
-        END IF;
-        IF applied < needed AND (demoted = '{}' OR applied < quorate_write_quorum(repository, nodes, demoted)) THEN
+        IF applied < needed THEN
             RETURN json_build_object('outcome', 'done', 'copies', applied, 'needed', needed);
         END IF;
     END IF;
@@ -88,9 +80,6 @@ BEGIN
         PERFORM quorate_announce_unfit(ARRAY[repository]);
         PERFORM quorate_repositories_changed(ARRAY[repository]);
     END IF;
-    IF demoted <> '{}' THEN
-        DELETE FROM storage_repositories WHERE repository_id = repository AND storage = ANY (demoted);
-    END IF;
     RETURN json_build_object('outcome', 'done', 'generation', held.generation + 1, 'outdated', outdated);
 END $$;
 COMMENT ON FUNCTION quorate_write_record IS
@@ -99,14 +88,14 @@ COMMENT ON FUNCTION quorate_write_record IS
 CREATE OR REPLACE FUNCTION quorate_write_acknowledge(
     repository bigint, own_epoch bigint, own_primary text, acknowledged json, copies integer, configured integer
 ) RETURNS json LANGUAGE sql VOLATILE AS $$
-    SELECT quorate_write_record(repository, own_epoch, own_primary, acknowledged, copies, configured, NULL, NULL);
+    SELECT quorate_write_record(repository, own_epoch, own_primary, acknowledged, copies, configured, NULL);
 $$;
 COMMENT ON FUNCTION quorate_write_acknowledge IS 'Acknowledges a write for a supervisor that knows no learners.';
 
 CREATE OR REPLACE FUNCTION quorate_generation_increment(
     repository bigint, own_epoch bigint, own_primary text, acknowledged json
 ) RETURNS json LANGUAGE sql VOLATILE AS $$
-    SELECT quorate_write_record(repository, own_epoch, own_primary, acknowledged, NULL, NULL, NULL, NULL);
+    SELECT quorate_write_record(repository, own_epoch, own_primary, acknowledged, NULL, NULL, NULL);
 $$;
 COMMENT ON FUNCTION quorate_generation_increment IS 'Acknowledges a write, however many replicas applied it.';
 
@@ -179,8 +168,7 @@ BEGIN
             answers[entry.position] := quorate_write_record(
                 (entry.write ->> 0)::bigint, (entry.write ->> 1)::bigint, entry.write ->> 2, (entry.write -> 3)::json,
                 (entry.write ->> 4)::integer, (entry.write ->> 5)::integer,
-                ARRAY(SELECT jsonb_array_elements_text(nullif(entry.write -> 6, 'null'))),
-                ARRAY(SELECT jsonb_array_elements_text(entry.write -> 7)));
+                ARRAY(SELECT jsonb_array_elements_text(nullif(entry.write -> 6, 'null'))));
         END LOOP;
     END IF;
     RETURN json_build_object('results', (

@@ -8,15 +8,14 @@ use super::{
 use http::HeaderMap;
 use quorate::{
     Error, Supervisor, Written,
-    rules::{
-        election::{Primary, Target, WriteFailure},
-        ids::Storage,
-    },
+    rules::election::{Primary, Target, WriteFailure},
 };
-use std::{collections::BTreeSet, slice, sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep};
+use std::{slice, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
+/// How long a client waits for the copies of a write that replicas have refused, as one does that has just crashed.
+const COPY_MAX: Duration = Duration::from_secs(1);
 /// The first and the longest pause while the database does not answer.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
 
@@ -24,12 +23,18 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(
 pub(super) struct Attempt {
     pub(super) primary: Arc<Primary>,
     pub(super) began: Instant,
-    pub(super) learners: BTreeSet<Storage>,
+    /// The write quorum when it was sent.
+    pub(super) needed: u32,
 }
 
 impl Attempt {
     pub(super) fn new(primary: Arc<Primary>) -> Self {
-        Self { primary, began: Instant::now(), learners: BTreeSet::new() }
+        Self { primary, began: Instant::now(), needed: 0 }
+    }
+
+    /// Whether fewer replicas have applied it than its primary was asked for.
+    pub(super) fn has_failed_to_replicate(&self, error: &Error) -> bool {
+        matches!(error, Error::TooFewCopies { copies, .. } if *copies < self.needed)
     }
 }
 
@@ -59,9 +64,16 @@ impl Calls {
                 return Err(refusal::status(Code::FailedPrecondition, APPLIED_MISSING, what));
             }
         };
-        if matches!(error, Error::TooFewCopies { .. })
-            && !self.write_failed(attempt, WriteFailure::Replication)
-            && Box::pin(self.copy_write(target, &attempt.primary)).await
+        let patience = match error {
+            Error::TooFewCopies { .. } if attempt.has_failed_to_replicate(&error) => {
+                (!self.write_failed(attempt, WriteFailure::Replication)).then_some(COPY_MAX)
+            }
+            // A learner has become a member since the write was sent.
+            Error::TooFewCopies { .. } => Some(self.options.hold),
+            _ => None,
+        };
+        if let Some(patience) = patience
+            && timeout(patience, Box::pin(self.copy_write(target, &attempt.primary))).await == Ok(true)
         {
             return Ok(());
         }
@@ -77,7 +89,7 @@ impl Calls {
     ) -> Result<(), Uncounted> {
         let applied = metadata.into_iter().find_map(|of| applied(of, &attempt.primary.storage));
         let mut write = Written::new(Primary::clone(&attempt.primary), applied.ok_or(Uncounted::NoStorages)?);
-        (write.copies, write.learners) = (self.options.copies, attempt.learners.clone());
+        write.copies = self.options.copies;
         let storing = store(self.supervisor.clone(), write, Instant::now() + self.options.hold);
         // Nothing is returned after a panic.
         self.background.run(storing).await.unwrap_or(Err(Error::Stopped)).map_err(Uncounted::Refused)?;

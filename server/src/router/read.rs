@@ -28,18 +28,20 @@ use quorate::{
 };
 use std::{
     sync::{
-        Arc,
+        Arc, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, body::Body};
 
 /// Age from which a read is watched for its replica to become outdated. Shorter ones pay nothing for it.
 const WATCHED_FROM: Duration = Duration::from_millis(50);
 /// A stream from an outdated replica goes on while it delivers this many bytes a second: it is a download, and no watch.
 const DOWNLOAD_MIN: usize = 64 * 1_024;
+/// Maximum number of repositories of which a router remembers that it was cut off from them.
+const CUT_OFF_MAX: usize = 100_000;
 
 /// Where a read can go.
 struct Replicas {
@@ -211,15 +213,25 @@ impl Calls {
                 self.without_primary(&call.target, &error).await.ok_or_else(|| Failed::of(&error, &call.path))?
             }
         };
-        let may_be_stale = async || {
-            !wants_primary
-                && self.options.stale_reads
-                && self.supervisor.reaches_most_replicas(&call.target).await.unwrap_or(true)
-        };
-        if replicas.stale.is_some() && !may_be_stale().await {
+        if let Some(age) = replicas.stale
+            && (wants_primary || !self.options.stale_reads || self.was_cut_off(&call.target, age).await)
+        {
             return Err(self.unconfirmed(call));
         }
         Ok(replicas)
+    }
+
+    /// Whether this router has lost most replicas within this time. When a partition heals, the nodes are back before the database.
+    async fn was_cut_off(&self, target: &Target, within: Duration) -> bool {
+        let reaches_most = self.supervisor.reaches_most_replicas(target).await.unwrap_or(true);
+        let mut cut_off = self.cut_off.lock().unwrap_or_else(PoisonError::into_inner);
+        if !reaches_most {
+            if cut_off.len() >= CUT_OFF_MAX {
+                cut_off.clear();
+            }
+            cut_off.insert(target.clone(), Instant::now());
+        }
+        cut_off.get(target).is_some_and(|at| !reaches_most || at.elapsed() < within)
     }
 
     async fn led_by(&self, target: &Target, found: PrimaryAnswer, wants_primary: bool) -> Replicas {

@@ -33,7 +33,7 @@ use std::{
 };
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tonic::{Code, body::Body, codegen::Bytes};
 
@@ -42,8 +42,8 @@ const METHOD: &str = "/quorate.node.v1.Node/Reconcile";
 const PAUSE: Duration = Duration::from_secs(1);
 /// Maximum time of an attempt. The primary waits up to ten seconds for an earlier write.
 const ATTEMPT_MAX: Duration = Duration::from_secs(15);
-/// How long a client waits for the copies of a write that too few replicas have applied.
-const COPY_MAX: Duration = Duration::from_secs(1);
+/// The pause between two attempts for which a client waits.
+const SHORT_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum number of attempts at a time.
 const CONCURRENCY: usize = 32;
 /// Maximum number of repositories that wait.
@@ -154,11 +154,18 @@ enum Ended {
 }
 
 impl Calls {
-    /// Has the replicas copy a primary that has applied a write, and returns whether that gave it a write quorum. A replica that has
-    /// crashed refuses the next write, although neither its primary nor the database could know that.
+    /// Has the replicas copy a primary that has applied a write, until that gives the write its quorum. Returns false when it cannot.
     pub(super) async fn copy_write(&self, target: &Target, primary: &Arc<Primary>) -> bool {
-        let Some(call) = call(self, target) else { return false };
-        timeout(COPY_MAX, reconcile_at(self, call, Arc::clone(primary))).await == Ok(Ended::Acknowledged)
+        while let Some(call) = call(self, target) {
+            match reconcile_at(self, call, Arc::clone(primary)).await {
+                Ended::Failed => sleep(SHORT_PAUSE).await,
+                ended => return ended == Ended::Acknowledged,
+            }
+            if !self.supervisor.primary(target).await.is_ok_and(|now| now.epoch == primary.epoch) {
+                break;
+            }
+        }
+        false
     }
 }
 
@@ -185,7 +192,7 @@ async fn reconcile_at(calls: &Calls, mut call: Call, primary: Arc<Primary>) -> E
             Ok(()) => Ended::Acknowledged,
             Err(Uncounted::NoStorages) => Ended::Hopeless,
             Err(Uncounted::Refused(error)) => {
-                if matches!(error, Error::TooFewCopies { .. }) {
+                if attempt.has_failed_to_replicate(&error) {
                     calls.write_failed(&attempt, WriteFailure::Replication);
                 }
                 Ended::Failed

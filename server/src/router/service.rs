@@ -28,9 +28,10 @@ use quorate::{
     transport::grpc::{CORRELATION_ID_KEY, grpc_timeout},
 };
 use std::{
+    collections::HashMap,
     ops::Deref,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
@@ -54,6 +55,8 @@ pub(super) struct Shared {
     /// Where the database is changed. It ends after the router's threads.
     pub(super) background: Background,
     pub(super) creations: Arc<Creations>,
+    /// When it last reached neither the database nor most replicas of a repository.
+    pub(super) cut_off: Arc<Mutex<HashMap<Target, Instant>>>,
     pub(super) failing: Arc<FailingPrimaries>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) waiting: Arc<Waiting>,
@@ -71,6 +74,7 @@ impl Shared {
         Self {
             background,
             creations: Arc::default(),
+            cut_off: Arc::default(),
             failing: Arc::default(),
             waiting: Arc::new(Waiting::new(supervisor.meter().clone())),
             supervisor,

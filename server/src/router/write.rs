@@ -264,12 +264,12 @@ impl Calls {
         let node = self.supervisor.node(&node).ok_or(Error::PrimaryNotConfigured(node));
         let node = node.map_err(|error| Failed::new(Failure::Refused, refusal::of(&error)))?;
         let targets = self.supervisor.write_quorum(primary, self.options.copies.into()).await;
-        let mut targets = targets.map_err(|error| match error {
+        let targets = targets.map_err(|error| match error {
             // It was removed after the lookup, and may be created again.
             Error::RepositoryNotFound => Failed::new(Failure::Pending, Failed::of(&error, &call.path).status),
             error => Failed::of(&error, &call.path),
         })?;
-        attempt.learners = std::mem::take(&mut targets.learners);
+        attempt.needed = targets.needed;
         self.send(call, &node, Route { primary, is_source: true, write: Some(&targets) }).await
     }
 }

@@ -84,6 +84,36 @@ async fn a_write_that_its_replicas_refuse_counts_once_they_have_copied_it() {
 }
 
 #[actix::test]
+async fn a_write_during_which_learners_become_members_counts_only_when_one_of_them_has_it() {
+    for are_full in [false, true] {
+        let (world, client) = world().await;
+        let primary = world.supervisor.primary(&target("a")).await.unwrap();
+        let (id, fence) = (primary.repository.unwrap(), primary.fence());
+        let others = ["g2", "g3"].map(|name| name.parse().unwrap());
+        for learner in &others {
+            world.supervisor.replica_delete(id, fence.as_ref(), learner).await.unwrap();
+        }
+        let needed = async || world.supervisor.write_quorum(&primary, None.into()).await.unwrap().needed;
+        wait::until_async("one copy is enough", LIMIT, async || needed().await == 1).await;
+        world.nodes[0].set(|state| (state.is_blocked, state.takes) = (true, Duration::from_millis(1_200)));
+        world.nodes[1..]
+            .iter()
+            .for_each(|node| node.set(|state| (state.refuses_writes, state.is_full) = (true, are_full)));
+        let write = actix::spawn(client.open("Put", &[("grpc-timeout", if are_full { "4S" } else { "60S" })], b"long"));
+        world.until_begun(2).await;
+        let generation = world.supervisor.repository(&target("a")).await.unwrap().facts.generation.unwrap();
+        for member in &others {
+            world.supervisor.generation_set(id, fence.as_ref(), member, generation).await.unwrap();
+        }
+        world.nodes[0].set(|state| state.is_blocked = false);
+        let is_ok = Ended::of(write.await.unwrap().unwrap()).await.status.code() == Code::Ok;
+        let is_copied = world.nodes[1..].iter().any(|node| node.list("a") == ["first", "long"]);
+        assert_eq!((is_ok, is_copied), (!are_full, !are_full));
+        world.end().await;
+    }
+}
+
+#[actix::test]
 async fn a_replica_that_misses_a_write_whose_client_has_gone_is_recorded_as_outdated() {
     let (world, client) = world().await;
     world.nodes[0].set(|state| state.is_blocked = true);
@@ -120,7 +150,7 @@ async fn a_planned_change_waits_for_a_running_write() {
         }
         assert_eq!(client.call("Put", &[], b"next").await.status.code(), Code::Ok, "{change}");
         assert_eq!(Ended::of(write.await.unwrap().unwrap()).await.status.code(), Code::Ok, "{change}");
-        assert_ne!(world.claim().await.primary, g1.storage, "{change}");
+        wait::until_async(change, LIMIT, async || world.claim().await.primary != g1.storage).await;
         assert_eq!(world.nodes[1].list("a"), ["first", "long", "next"], "{change}");
         world.end().await;
     }

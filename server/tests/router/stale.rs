@@ -66,6 +66,8 @@ async fn a_router_that_has_lost_the_database_and_most_replicas_serves_no_read() 
     wait::until_async("g2 is out of reach", LIMIT, async || reached().await == 1).await;
     assert_eq!(client.call("Find", &[], b"").await.reason(), reason(Code::Unavailable, "NO_NODE"));
     world.store.heal();
+    let is_served = async || client.call("Find", &[], b"").await.status.code() == Code::Ok;
+    wait::until_async("the database confirms the replica", LIMIT, is_served).await;
     world.end().await;
 }
 

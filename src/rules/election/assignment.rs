@@ -50,7 +50,7 @@ pub fn plan_with_data(
     generations: &BTreeMap<Storage, Generation>,
     seed: u64,
 ) -> Result<BTreeSet<Storage>, InvalidReplicationFactor> {
-    choose(factor, configured, assigned, primary, (generations, &BTreeMap::new()), seed)
+    choose(factor, configured, assigned, primary, (generations, &BTreeMap::new(), &BTreeSet::new()), seed)
 }
 
 /// Returns the assignments of a new repository, as [`plan`] does. Among equals a storage in a zone that has the fewest of them
@@ -63,15 +63,16 @@ pub fn plan_over_zones(
     zones: &BTreeMap<Storage, Zone>,
     seed: u64,
 ) -> Result<BTreeSet<Storage>, InvalidReplicationFactor> {
-    choose(factor, configured, assigned, primary, (&BTreeMap::new(), zones), seed)
+    choose(factor, configured, assigned, primary, (&BTreeMap::new(), zones, &BTreeSet::new()), seed)
 }
 
-fn choose(
+/// Like [`plan_with_data`] and [`plan_over_zones`]. Among equals the storages that are `down` come last.
+pub(crate) fn choose(
     factor: u32,
     configured: &BTreeSet<Storage>,
     assigned: &BTreeSet<Storage>,
     primary: Option<&Storage>,
-    (generations, zones): (&BTreeMap<Storage, Generation>, &BTreeMap<Storage, Zone>),
+    (generations, zones, down): (&BTreeMap<Storage, Generation>, &BTreeMap<Storage, Zone>, &BTreeSet<Storage>),
     seed: u64,
 ) -> Result<BTreeSet<Storage>, InvalidReplicationFactor> {
     let want = usize::try_from(factor).unwrap_or(usize::MAX);
@@ -90,7 +91,13 @@ fn choose(
         // Order: assigned storages before others, and in each group the primary first, then the newest data.
         let next = order.iter().filter(|storage| !chosen.contains(**storage)).min_by_key(|storage| {
             let zone = in_zone.get(&zones.get(**storage)).copied().unwrap_or(0);
-            (!assigned.contains(**storage), primary != Some(**storage), Reverse(generations.get(**storage)), zone)
+            (
+                !assigned.contains(**storage),
+                primary != Some(**storage),
+                Reverse(generations.get(**storage)),
+                zone,
+                down.contains(**storage),
+            )
         });
         let Some(next) = next else { break };
         let count = in_zone.entry(zones.get(*next)).or_default();
@@ -108,13 +115,17 @@ pub fn hosts(configured: &BTreeSet<Storage>, assigned: &BTreeSet<Storage>) -> BT
     if known.is_empty() { configured.clone() } else { known }
 }
 
-/// Returns the storages with an outdated replica that `planned` assigns again; none if no replica is left to copy from.
+/// Returns the storages with an outdated replica that `planned` assigns again; none if all that they could copy from are `down`.
 #[cfg(feature = "runtime")]
-pub(crate) fn returning<'a>(facts: &'a super::ElectionFacts, planned: &BTreeSet<Storage>) -> Vec<&'a Storage> {
+pub(crate) fn returning<'a>(
+    facts: &'a super::ElectionFacts,
+    planned: &BTreeSet<Storage>,
+    down: &BTreeSet<Storage>,
+) -> Vec<&'a Storage> {
     let (current, outdated): (Vec<_>, Vec<_>) =
         facts.replicas.iter().filter(|one| !one.marked).partition(|one| Some(one.generation) >= facts.generation);
     let is_new = |storage: &&Storage| planned.contains(*storage) && !facts.assignments.contains(storage);
-    let can_return = !current.is_empty() && !facts.assignments.is_empty();
+    let can_return = current.iter().any(|one| !down.contains(&one.storage)) && !facts.assignments.is_empty();
     outdated.into_iter().map(|one| &one.storage).filter(is_new).filter(|_| can_return).collect()
 }
 

@@ -163,6 +163,8 @@ fn a_node_cannot_be_stopped_while_a_write_quorum_or_a_last_copy_depends_on_it() 
         ("another replica is outdated", "+++", state("1", "12", "3", ""), Some(ReadableOnly)),
         ("another node is draining", "++d", all.clone(), Some(ReadableOnly)),
         ("a learner counts for nothing", "+++", state("1", "12", "", ""), Some(ReadableOnly)),
+        ("it is a learner that would be needed", "++", state("1", "1", "", ""), Some(ReadableOnly)),
+        ("it is a learner beside two members", "+++", state("1", "13", "", ""), None),
         ("it may still be serving", "+?-", all.clone(), Some(ReadableOnly)),
         ("the last copy", "-+-", all.clone(), Some(Unavailable)),
         ("it is down already", "+--", all, None),

@@ -1,6 +1,6 @@
 //! Sums over all repositories: what clients can do now, and what failed or stopped nodes would change.
 
-use super::{Assessment, Conditions, Elections, Obstacle, RepositoryState, placements::spread};
+use super::{Assessment, Conditions, Elections, Obstacle, ReplicaRole, RepositoryState, placements::spread};
 use crate::rules::{
     health::Verdict,
     ids::{NodeId, Storage},
@@ -182,6 +182,22 @@ impl PlannedStop {
     /// A repository now and afterwards, if the nodes contribute to a loss of its write quorum or its last copy.
     #[must_use]
     pub fn harm(&self, state: &RepositoryState) -> Option<[Assessment; 2]> {
+        // A learner may become a member before it is stopped.
+        let with_learners = || {
+            state.assigned.as_ref()?;
+            let roles = self.conditions.roles(state).into_iter();
+            let mut learners = roles
+                .filter(|(storage, role)| *role == ReplicaRole::Learner && among(&self.nodes, state)(storage))
+                .peekable();
+            learners.peek()?;
+            let mut later = state.clone();
+            later.up_to_date.extend(learners.map(|(storage, _)| storage));
+            self.harm_to(&later)
+        };
+        self.harm_to(state).or_else(with_learners)
+    }
+
+    fn harm_to(&self, state: &RepositoryState) -> Option<[Assessment; 2]> {
         if !relevant(state).any(among(&self.nodes, state)) {
             return None;
         }

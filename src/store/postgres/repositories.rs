@@ -150,8 +150,8 @@ impl RepositoryStore for PostgresStore {
                     Copies::MajorityOf(configured) if write.configured.is_empty() => (None, Some(configured), None),
                     Copies::MajorityOf(_) => (None, None, Some(&write.configured)),
                 };
-                let AppliedWrite { repository, fence: Fence { epoch, primary }, applied, learners, .. } = write;
-                serde_json::json!([repository, epoch.to_i64(), primary, applied, copies, configured, nodes, learners])
+                let AppliedWrite { repository, fence: Fence { epoch, primary }, applied, .. } = write;
+                serde_json::json!([repository, epoch.to_i64(), primary, applied, copies, configured, nodes])
             };
             let documents: Vec<_> = writes.iter().map(document).collect();
             let call = Statement::new(write_call!("quorate_writes_acknowledge($1::json)")).text(json(op, &documents)?);

@@ -150,7 +150,6 @@ stories! {
     copies: each_write_has_its_result, outdated_replicas_are_no_copies, assigned_storages_determine_the_majority,
         several_writes_of_all_replicas_count_one_after_the_other;
     quorum: a_write_needs_what_the_rule_says, a_learner_has_no_row_until_a_copy_is_complete,
-        a_write_does_not_need_a_replica_that_was_a_learner_when_it_was_sent,
         only_a_repository_without_writes_is_discarded, an_urgent_replica_goes_first_and_beyond_the_limits,
         pauses_can_be_ended, unfinished_copies_are_listed;
     fences: d01_a_stale_write_is_not_acknowledged, stale_fences_change_nothing, the_fence_names_the_primary_too,

@@ -84,21 +84,6 @@ pub async fn a_learner_has_no_row_until_a_copy_is_complete(store: Arc<dyn Store>
     assert_eq!(needed(world, &[alone(world, id, &ALL).await]).await, [2]);
 }
 
-/// Its first copy has ended between the write and the acknowledgement.
-pub async fn a_write_does_not_need_a_replica_that_was_a_learner_when_it_was_sent(store: Arc<dyn Store>) {
-    let world = World::new(store).await;
-    let id = create(&world, "a", &["g1", "g2", "g3"], &[]).await;
-    let mut write = alone(&world, id, &ALL).await;
-    write.learners = storages(&["g3"]);
-    assert_eq!(needed(&world, &[write.clone()]).await, [2], "g2 was a member");
-    assert_eq!(world.generation_of(id, "g3").await, Some(Generation(0)));
-    write.learners = storages(&["g2", "g3"]);
-    let results = ok("acknowledge", world.store.writes_acknowledge(&[write]).await).unwrap_or_default();
-    let [Outcome::Done(WriteResult::Acknowledged(counted))] = results[..] else { panic!("{results:?}") };
-    assert_eq!(counted.outdated, Some(Generation(0)), "a restored database would take them for up to date");
-    assert_eq!(world.facts(id).await.replicas.len(), 1);
-}
-
 /// Another router may have written to it.
 pub async fn only_a_repository_without_writes_is_discarded(store: Arc<dyn Store>) {
     let world = World::new(store).await;
