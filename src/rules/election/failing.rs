@@ -36,6 +36,7 @@ impl WriteFailure {
     }
 
     /// The failure for which a primary was changed with this reason.
+    #[cfg(feature = "runtime")]
     pub(crate) fn of(why: &str) -> Option<Self> {
         [WriteFailure::Replication, WriteFailure::Primary].into_iter().find(|failure| failure.as_str() == why)
     }
