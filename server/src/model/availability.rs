@@ -56,8 +56,8 @@ pub struct AssumedQuorum {
     pub routers: Vec<String>,
 }
 
-impl From<&WriteDemands> for AssumedQuorum {
-    fn from(demands: &WriteDemands) -> Self {
+impl AssumedQuorum {
+    pub(crate) fn of(demands: &WriteDemands) -> Self {
         Self {
             quorums: demands.in_force().iter().map(ToString::to_string).collect(),
             routers: demands.routers.keys().map(ToString::to_string).collect(),

@@ -152,7 +152,7 @@ pub(crate) fn build(facts: &Facts) -> Built {
             unavailable: counts.unavailable,
             under_replicated: counts.under_replicated,
         }),
-        write_quorum: facts.cluster.as_ref().map(|cluster| AssumedQuorum::from(&cluster.value.demands)),
+        write_quorum: facts.cluster.as_ref().map(|cluster| AssumedQuorum::of(&cluster.value.demands)),
     };
     let (from, complete_until) = (facts.name.clone(), facts.complete_until);
     Built { data, from, source, age, complete_until, what_if, counted, labels }
