@@ -152,7 +152,7 @@ func TestVersionWhoseStoreFailedIsForgottenBeforeTheNextChange(t *testing.T) {
 	ok(t, n.store.db.Close())
 	n.storeVersion(r)
 	_, err := g1.put("1.1", "a", "2", "1")
-	expectReason(t, err, held, "g1")
+	expectReason(t, err, diskFailed, "g1")
 	expect(t, "the blob while the version cannot be forgotten", g1.contents()["a"], "1")
 
 	reopened, err := openStore(g1.folder)
