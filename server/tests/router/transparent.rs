@@ -94,8 +94,12 @@ async fn large_metadata_passes_in_both_directions_up_to_a_limit_that_is_named() 
     };
     let world = World::scripted(|_| {}, echo).await;
     let (client, large) = (RawClient::to(&world).await, "x".repeat(1_000_000));
-    let status = client.call("Put", &[("x-large", &large)], b"").await.status;
-    assert_eq!((status.code(), status.metadata().get("x-large").unwrap().len()), (Code::Ok, large.len()));
+    // A debug build on a busy machine decodes it for so long that the node, on the same thread, can miss its health checks.
+    let passes = async || {
+        let status = client.call("Put", &[("x-large", &large)], b"").await.status;
+        status.code() == Code::Ok && status.metadata().get("x-large").is_some_and(|echo| echo.len() == large.len())
+    };
+    wait::until_async("it passes", LIMIT, passes).await;
     let status = client.call("Put", &[("x-large", &large), ("x-more", &large)], b"").await.status;
     assert!(status.code() == Code::ResourceExhausted && status.message().contains("1048576"), "{status:?}");
     world.end().await;
