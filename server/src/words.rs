@@ -107,6 +107,7 @@ pub fn change_reason(word: &str) -> String {
         "virtual_storage" => "the virtual storage's primary changed",
         "writes_failed" => "its writes failed",
         "replication_failed" => "its writes reached too few replicas",
+        "unreachable" => "it was unreachable, and the supervisors that voted it up were silent",
         "switchover" => "planned switchover",
         "balance" => "primaries were spread",
         "authoritative" => "data loss was accepted",

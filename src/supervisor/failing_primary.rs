@@ -3,7 +3,9 @@
 use super::{Supervisor, repositories::random, switchover::Occasion};
 use crate::{
     error::Error,
-    rules::election::{FailedWrites, LeftPrimary, Primary, Target, WriteFailure, successor_of_failing},
+    rules::election::{
+        FailedWrites, LeftPrimary, Primary, Target, WriteFailure, is_kept_by_silent_voters, successor_of_failing,
+    },
     store::PrimaryChange,
 };
 use std::time::Duration;
@@ -25,6 +27,12 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             return Ok(None);
         }
         let read = self.repository(&Target::Id(id)).await?;
+        // One supervisor's view does not outweigh the votes of others that are alive.
+        if failed.failure == WriteFailure::Unreachable
+            && !is_kept_by_silent_voters(&read.facts, &read.settings.settings)
+        {
+            return Ok(None);
+        }
         // The store enforces a pause. This only saves the attempts.
         if read.facts.epoch != primary.epoch || self.maintenance().await.is_ok_and(|now| now.pause.is_some()) {
             return Ok(None);
@@ -40,7 +48,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             return Ok(None);
         };
         // Writes that wait for replicas in vain would only delay the change.
-        let occasion = Occasion { why: failed.failure.as_str(), drains: failed.failure != WriteFailure::Replication };
+        let occasion = Occasion { why: failed.failure.as_str(), drains: failed.failure == WriteFailure::Primary };
         self.change_primary(read, &to, primary.epoch, occasion).await.map(Some)
     }
 }

@@ -14,7 +14,6 @@ use crate::{
         cache::{Counts, Freshness, Source},
         election::{Primary, Target, shard},
         epoch::{Epoch, Generation},
-        health::Verdict,
         ids::{NodeId, Storage, VirtualStorage},
     },
     store::{Change, ChangeKind, HistoryPosition, UpToDate},
@@ -260,14 +259,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Ok(self.healthy_among(&self.storages.consistent_storages(target).await?))
     }
 
-    /// Whether this supervisor reaches more than half of a repository's up-to-date replicas, of those that were last voted healthy. If it
-    /// does not, and has lost the database too, it is probably the one that is cut off, while the others go on writing.
-    pub async fn reaches_most_replicas(&self, target: &Target) -> Result<bool, Error> {
-        let (found, known) = (self.storages.consistent_storages(target).await?, self.health_consensus());
-        let nodes = self.inner.nodes.borrow().named(&found.virtual_storage, found.storages.iter());
-        let is_voted_up = |node: &NodeId| known.as_ref().is_some_and(|known| known.verdict(node) == Verdict::Healthy);
-        let reached = nodes.iter().filter(|node| node.is_healthy()).count();
-        Ok(reached > nodes.iter().filter(|node| !node.is_healthy() && is_voted_up(node.node())).count())
+    /// The majority of a repository's up-to-date replicas, reachable or not. A new primary writes to at least one of so many. Errors: as for
+    /// [`Supervisor::synced_nodes`].
+    pub async fn read_quorum(&self, target: &Target) -> Result<usize, Error> {
+        Ok((self.storages.consistent_storages(target).await?.storages.len() / 2).saturating_add(1))
     }
 
     /// Returns when a storage no longer has all acknowledged writes of a repository, or the repository is gone. A stream that follows

@@ -5,10 +5,16 @@ use quorate::{
     Supervisor,
     rules::{
         election::{FailedWrites, WriteFailure},
+        health::{
+            consensus::Opinion,
+            evidence::{Evidence, Hard},
+        },
         settings::Profile,
     },
+    store::StoreErrorKind,
+    testing::wait,
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 async fn cluster() -> (World, Supervisor<u64>) {
@@ -61,4 +67,21 @@ async fn nothing_moves_on_evidence_about_an_earlier_epoch_or_while_failover_is_p
     assert_eq!(one.replace_failing_primary(&first, failed).await.unwrap(), None, "a second router reports it");
     one.pause_failover(LIMIT, "operator", "maintenance").await.unwrap();
     assert!(!is_replaced(&one, WriteFailure::Primary, 3, LIMIT).await);
+}
+
+#[actix::test]
+async fn an_unreachable_primary_is_replaced_once_the_supervisors_that_vote_it_up_are_silent() {
+    let world = World::new(Profile::Default);
+    let (nodes, settings, meter) = (world.nodes.clone(), world.settings.clone(), world.meter.clone());
+    let far = World { store: Arc::new(world.store.beside()), transport: Default::default(), nodes, settings, meter };
+    let (one, _two, _three) = (world.supervisor("s1").await, far.supervisor("s2").await, far.supervisor("s3").await);
+    world.repository("r", &["g1", "g2", "g3"]).await;
+    let primary = one.primary(&path("r")).await.unwrap().storage;
+    world.node(primary.as_str()).answers(Evidence::Hard(Hard::Refused));
+    wait::until("s1 votes it down", LIMIT, || world.opinion("s1", primary.as_str()) == Some(Opinion::Down)).await;
+    assert!(!is_replaced(&one, WriteFailure::Unreachable, 1, LIMIT).await, "two live supervisors reach it");
+    far.store.fail(None, StoreErrorKind::Unreachable);
+    sleep(world.settings.voter_ttl / 2 + ms(100)).await;
+    assert_eq!(one.primary(&path("r")).await.unwrap().storage, primary, "their votes have not expired");
+    assert!(is_replaced(&one, WriteFailure::Unreachable, 1, LIMIT).await);
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Phase,
-    metadata::{self, Route},
+    metadata::{self, PATH_KEY, Route, encoded},
     nodes::{Lane, SHARED_METADATA_MAX},
     record::Record,
     refusal::{self, REPOSITORY_NOT_FOUND},
@@ -14,15 +14,17 @@ use super::{
 use crate::words::quoted;
 use futures_util::future::{OptionFuture, pending};
 use http::request::Parts;
+use http_body_util::Full;
 use quorate::{
     Error,
     actors::NodeHandle,
-    rules::{election::Target, epoch::Epoch, ids::RelativePath},
+    rules::{election::Target, epoch::Epoch, health::error_tracker::Traffic, ids::RelativePath},
+    telemetry::Meter,
     transport::grpc::{NodeChannel, never_arrived},
 };
 use std::{future::poll_fn, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Code, Status};
+use tonic::{Code, Status, body::Body, codegen::Bytes};
 use tower::Service as _;
 
 /// The first pause before a retry. A new primary ends a pause.
@@ -132,6 +134,24 @@ impl Call {
 }
 
 impl Calls {
+    /// A call of the router itself, with one empty message. It is not counted in metrics.
+    pub(super) fn own_call(&self, method: &'static str, target: &Target) -> Option<Call> {
+        let Target::Path(_, path) = target else { return None };
+        let request = http::Request::post(method).header("content-type", "application/grpc").header("te", "trailers");
+        let (head, ()) = request.header(PATH_KEY, encoded(path.as_str())).body(()).ok()?.into_parts();
+        let body = Body::new(Full::new(Bytes::from_static(&[0; 5])));
+        Some(Call {
+            head,
+            body: ReplayBody::new(body, self.buffered.clone()),
+            target: target.clone(),
+            path: path.clone(),
+            deadline: None,
+            record: Record::new(Meter::default(), Traffic::Write),
+            is_idempotent: true,
+            retries: Retries::new(Duration::ZERO),
+        })
+    }
+
     /// Returns at the deadline, or when the router's stop has reached this phase.
     pub(super) fn interruption(
         &self,

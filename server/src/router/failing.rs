@@ -39,6 +39,8 @@ pub(super) struct FailingPrimaries {
 /// The writes that have failed in a row.
 struct Streak {
     epoch: Option<Epoch>,
+    /// Whether they never reached the primary. They are no evidence about its service, and are counted apart.
+    is_unreachable: bool,
     count: u32,
     first_sent: Instant,
     last_failed: Instant,
@@ -80,11 +82,22 @@ impl Calls {
         if streaks.len() >= KEPT_MAX {
             streaks.clear();
         }
-        let new = || Streak { epoch: primary.epoch, count: 0, first_sent: *began, last_failed: now, requested: None };
+        let is_unreachable = failure == WriteFailure::Unreachable;
+        let new = || Streak {
+            epoch: primary.epoch,
+            is_unreachable,
+            count: 0,
+            first_sent: *began,
+            last_failed: now,
+            requested: None,
+        };
         let streak = streaks.entry(primary.repository).or_insert_with(new);
         if streak.epoch > primary.epoch {
             return false;
-        } else if streak.epoch < primary.epoch || now - streak.last_failed > FORGOTTEN {
+        } else if streak.epoch < primary.epoch
+            || streak.is_unreachable != is_unreachable
+            || now - streak.last_failed > FORGOTTEN
+        {
             *streak = new();
         }
         (streak.count, streak.last_failed) = (streak.count.saturating_add(1), now);

@@ -26,6 +26,7 @@
 //! | `call`, `retry` | one attempt, and what follows if it fails |
 //! | `replay`, `response` | requests that can be sent again, and responses whose status waits for an acknowledgement |
 //! | `acknowledge` | makes a write count |
+//! | `read_quorum` | confirms a cached primary without the database |
 //! | `create` | repositories that their first write creates |
 //! | `failing` | evidence against a primary that cannot write |
 //! | `reconcile` | makes replicas equal after a write that was not acknowledged |
@@ -46,6 +47,7 @@ mod nodes;
 mod options;
 mod port;
 mod read;
+mod read_quorum;
 mod reconcile;
 mod record;
 mod reflection;

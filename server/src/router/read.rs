@@ -28,20 +28,18 @@ use quorate::{
 };
 use std::{
     sync::{
-        Arc, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tonic::{Code, Status, body::Body};
 
 /// Age from which a read is watched for its replica to become outdated. Shorter ones pay nothing for it.
 const WATCHED_FROM: Duration = Duration::from_millis(50);
 /// A stream from an outdated replica goes on while it delivers this many bytes a second: it is a download, and no watch.
 const DOWNLOAD_MIN: usize = 64 * 1_024;
-/// Maximum number of repositories of which a router remembers that it was cut off from them.
-const CUT_OFF_MAX: usize = 100_000;
 
 /// Where a read can go.
 struct Replicas {
@@ -206,32 +204,25 @@ impl Ending for Responding {
 impl Calls {
     async fn replicas(&self, call: &Call, wants_primary: bool) -> Result<Replicas, Failed> {
         let freshness = if wants_primary { Freshness::Latest } else { Freshness::Cached };
-        let replicas = match self.supervisor.lookup(&call.target, freshness).await {
+        let mut replicas = match self.supervisor.lookup(&call.target, freshness).await {
             Ok(found) => self.led_by(&call.target, found, wants_primary).await,
             Err(error) if wants_primary => return Err(self.without_fit_primary(call, &error).await),
             Err(error) => {
                 self.without_primary(&call.target, &error).await.ok_or_else(|| Failed::of(&error, &call.path))?
             }
         };
-        if let Some(age) = replicas.stale
-            && (wants_primary || !self.options.stale_reads || self.was_cut_off(&call.target, age).await)
-        {
-            return Err(self.unconfirmed(call));
+        if replicas.stale.is_some() {
+            let Replicas { primary, nodes, .. } = &mut replicas;
+            let is_allowed = self.options.stale_reads && !wants_primary;
+            if !is_allowed || !Box::pin(self.has_read_quorum(&call.target, primary, nodes)).await {
+                return Err(self.unconfirmed(call));
+            }
+            // Any other replica may have missed a write since the database last responded.
+            if nodes.iter().any(|node| *node.storage() == primary.storage) {
+                nodes.retain(|node| *node.storage() == primary.storage);
+            }
         }
         Ok(replicas)
-    }
-
-    /// Whether this router has lost most replicas within this time. When a partition heals, the nodes are back before the database.
-    async fn was_cut_off(&self, target: &Target, within: Duration) -> bool {
-        let reaches_most = self.supervisor.reaches_most_replicas(target).await.unwrap_or(true);
-        let mut cut_off = self.cut_off.lock().unwrap_or_else(PoisonError::into_inner);
-        if !reaches_most {
-            if cut_off.len() >= CUT_OFF_MAX {
-                cut_off.clear();
-            }
-            cut_off.insert(target.clone(), Instant::now());
-        }
-        cut_off.get(target).is_some_and(|at| !reaches_most || at.elapsed() < within)
     }
 
     async fn led_by(&self, target: &Target, found: PrimaryAnswer, wants_primary: bool) -> Replicas {

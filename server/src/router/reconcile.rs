@@ -5,25 +5,19 @@
 
 use super::{
     acknowledge::{Attempt, Uncounted},
-    call::{Call, Retries},
-    metadata::{PATH_KEY, encoded},
-    record::Record,
-    replay::ReplayBody,
+    call::Call,
     response,
     retry::Failure,
     service::Calls,
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use http_body_util::Full;
 use quorate::{
     Error,
     fencing::FenceRefusal,
     rules::{
         election::{Primary, Target, WriteFailure},
-        health::error_tracker::Traffic,
         ids::Storage,
     },
-    telemetry::Meter,
 };
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -35,7 +29,7 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use tonic::{Code, body::Body, codegen::Bytes};
+use tonic::Code;
 
 const METHOD: &str = "/quorate.node.v1.Node/Reconcile";
 /// The pause before each attempt.
@@ -156,7 +150,7 @@ enum Ended {
 impl Calls {
     /// Has the replicas copy a primary that has applied a write, until that gives the write its quorum. Returns false when it cannot.
     pub(super) async fn copy_write(&self, target: &Target, primary: &Arc<Primary>) -> bool {
-        while let Some(call) = call(self, target) {
+        while let Some(call) = self.own_call(METHOD, target) {
             match reconcile_at(self, call, Arc::clone(primary)).await {
                 Ended::Failed => sleep(SHORT_PAUSE).await,
                 ended => return ended == Ended::Acknowledged,
@@ -170,7 +164,7 @@ impl Calls {
 }
 
 async fn reconcile(calls: &Calls, target: &Target) -> Ended {
-    let Some(call) = call(calls, target) else { return Ended::Hopeless };
+    let Some(call) = calls.own_call(METHOD, target) else { return Ended::Hopeless };
     let Ok(primary) = calls.confirmed_primary(&call, false).await else {
         let is_gone = matches!(calls.supervisor.primary(target).await, Err(Error::RepositoryNotFound));
         return if is_gone { Ended::Hopeless } else { Ended::Failed };
@@ -212,23 +206,4 @@ async fn reconcile_at(calls: &Calls, mut call: Call, primary: Arc<Primary>) -> E
             Ended::Hopeless
         }
     }
-}
-
-fn call(calls: &Calls, target: &Target) -> Option<Call> {
-    let Target::Path(_, path) = target else { return None };
-    let request = http::Request::post(METHOD).header("content-type", "application/grpc").header("te", "trailers");
-    let (head, ()) = request.header(PATH_KEY, encoded(path.as_str())).body(()).ok()?.into_parts();
-    // One empty message.
-    let body = Body::new(Full::new(Bytes::from_static(&[0; 5])));
-    Some(Call {
-        head,
-        body: ReplayBody::new(body, calls.buffered.clone()),
-        target: target.clone(),
-        path: path.clone(),
-        deadline: None,
-        // It is no call of a client.
-        record: Record::new(Meter::default(), Traffic::Write),
-        is_idempotent: true,
-        retries: Retries::new(Duration::ZERO),
-    })
 }

@@ -10,6 +10,7 @@ use super::{
     nodes::Nodes,
     options::RouterOptions,
     read::Read,
+    read_quorum::ConfirmedEpochs,
     reconcile::Reconciler,
     record::Record,
     refusal,
@@ -28,10 +29,9 @@ use quorate::{
     transport::grpc::{CORRELATION_ID_KEY, grpc_timeout},
 };
 use std::{
-    collections::HashMap,
     ops::Deref,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
@@ -55,8 +55,7 @@ pub(super) struct Shared {
     /// Where the database is changed. It ends after the router's threads.
     pub(super) background: Background,
     pub(super) creations: Arc<Creations>,
-    /// When it last reached neither the database nor most replicas of a repository.
-    pub(super) cut_off: Arc<Mutex<HashMap<Target, Instant>>>,
+    pub(super) confirmed: Arc<ConfirmedEpochs>,
     pub(super) failing: Arc<FailingPrimaries>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) waiting: Arc<Waiting>,
@@ -74,7 +73,7 @@ impl Shared {
         Self {
             background,
             creations: Arc::default(),
-            cut_off: Arc::default(),
+            confirmed: Arc::default(),
             failing: Arc::default(),
             waiting: Arc::new(Waiting::new(supervisor.meter().clone())),
             supervisor,

@@ -19,7 +19,7 @@ use quorate::{
     fencing::FenceRefusal,
     rules::{
         cache::lookup::{Freshness, Source},
-        election::Primary,
+        election::{Primary, WriteFailure},
         ids::NodeId,
     },
 };
@@ -270,6 +270,9 @@ impl Calls {
             error => Failed::of(&error, &call.path),
         })?;
         attempt.needed = targets.needed;
+        if self.nodes.is_down(node.node()) {
+            self.write_failed(attempt, WriteFailure::Unreachable);
+        }
         self.send(call, &node, Route { primary, is_source: true, write: Some(&targets) }).await
     }
 }

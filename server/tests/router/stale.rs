@@ -6,7 +6,8 @@ use super::{
     target,
 };
 use quorate::{
-    rules::{cache::Source, ids::NodeId},
+    fencing::{AnnounceOptions, announce},
+    rules::{cache::Source, election::Primary, epoch::Epoch, ids::NodeId},
     store::StoreErrorKind,
     testing::wait,
 };
@@ -19,9 +20,14 @@ async fn without_database(stale_reads: bool) -> (World<ScriptedNode>, RawClient)
         (options.hold, options.stale_reads) = (Duration::from_millis(300), stale_reads);
     };
     let world = World::scripted(change, async |_| succeeds(b"")).await;
-    let client = RawClient::to(&world).await;
+    let client = loses_database(&world, "Get").await;
+    (world, client)
+}
+
+async fn loses_database<N>(world: &World<N>, read: &str) -> RawClient {
+    let client = RawClient::to(world).await;
     let is_cached = async || {
-        let (write, read) = (client.call("Put", &[], b"").await.status, client.call("Get", &[], b"").await.status);
+        let (write, read) = (client.call("Put", &[], b"").await.status, client.call(read, &[], b"").await.status);
         let is_confirmed =
             write.code() == Code::Ok && read.code() == Code::Ok && !read.metadata().contains_key("quorate-stale");
         is_confirmed && world.supervisor.primary_now(&target("a")).is_some()
@@ -30,7 +36,7 @@ async fn without_database(stale_reads: bool) -> (World<ScriptedNode>, RawClient)
     world.store.fail(None, StoreErrorKind::Unreachable);
     let is_down = || world.supervisor.primary_now(&target("a")).is_some_and(|found| found.source == Source::Failsafe);
     wait::until("the database is known to be down", LIMIT, is_down).await;
-    (world, client)
+    client
 }
 
 #[actix::test]
@@ -68,6 +74,37 @@ async fn a_router_that_has_lost_the_database_and_most_replicas_serves_no_read() 
     world.store.heal();
     let is_served = async || client.call("Find", &[], b"").await.status.code() == Code::Ok;
     wait::until_async("the database confirms the replica", LIMIT, is_served).await;
+    world.end().await;
+}
+
+#[actix::test]
+async fn without_the_database_reads_go_to_the_primary_because_other_replicas_may_miss_writes() {
+    let (world, client) = without_database(true).await;
+    for _ in 0..6 {
+        assert_eq!(client.call("Find", &[], b"").await.status.code(), Code::Ok);
+    }
+    assert_eq!(world.seen("Find").iter().map(|(node, _)| *node).collect::<Vec<_>>(), [0; 6]);
+    world.store.heal();
+    world.end().await;
+}
+
+#[actix::test]
+async fn without_the_database_no_read_is_served_by_a_primary_that_the_other_replicas_have_left() {
+    let world = World::with_library("", |options| {
+        (options.hold, options.reads) = (Duration::from_millis(300), vec!["/test.Blobs/Export".to_owned()]);
+    })
+    .await;
+    let client = loses_database(&world, "Export").await;
+    assert_eq!(client.call("Export", &[], b"").await.status.code(), Code::Ok);
+    let old = world.supervisor.primary(&target("a")).await.unwrap();
+    let epoch = Epoch::from_i64(old.epoch.unwrap().to_i64() + 1).ok();
+    let new = Primary { storage: "g2".parse().unwrap(), epoch, ..old };
+    let others = world.supervisor.synced_nodes(&target("a")).await.unwrap().split_off(1);
+    let others = others.iter().map(|node| (node.storage().clone(), node.connection().get_ref().clone()));
+    assert_eq!(announce(&new, others, AnnounceOptions::default()).await.unwrap().reached.len(), 2);
+    let is_refused = async || client.call("Export", &[], b"").await.reason() == reason(Code::Unavailable, "NO_NODE");
+    wait::until_async("g1 serves no more reads", LIMIT, is_refused).await;
+    world.store.heal();
     world.end().await;
 }
 

@@ -3,8 +3,9 @@
 //! One router's evidence is enough, because a needless change costs milliseconds. But the fault may lie in the request, and then follows
 //! the primary to each node. So a storage that was left is not chosen again for a while, and the changes of a repository are limited.
 
-use super::{ElectionFacts, check_switchover, pick};
+use super::{ElectionFacts, check_switchover, consensus_of, pick};
 use crate::rules::{
+    health::Verdict,
     ids::{Storage, Voter},
     settings::Settings,
 };
@@ -23,6 +24,8 @@ pub enum WriteFailure {
     Replication,
     /// The primary's service or disk failed.
     Primary,
+    /// The router does not reach the primary's node.
+    Unreachable,
 }
 
 impl WriteFailure {
@@ -32,19 +35,21 @@ impl WriteFailure {
         match self {
             WriteFailure::Replication => "replication_failed",
             WriteFailure::Primary => "writes_failed",
+            WriteFailure::Unreachable => "unreachable",
         }
     }
 
     /// The failure for which a primary was changed with this reason.
     #[cfg(feature = "runtime")]
     pub(crate) fn of(why: &str) -> Option<Self> {
-        [WriteFailure::Replication, WriteFailure::Primary].into_iter().find(|failure| failure.as_str() == why)
+        let all = [WriteFailure::Replication, WriteFailure::Primary, WriteFailure::Unreachable];
+        all.into_iter().find(|failure| failure.as_str() == why)
     }
 
     /// How long the storage is not chosen again. Failed replication may have been the fault of the replica that took over.
     fn exclusion(self) -> Duration {
         match self {
-            WriteFailure::Replication => Duration::from_secs(10),
+            WriteFailure::Replication | WriteFailure::Unreachable => Duration::from_secs(10),
             WriteFailure::Primary => WINDOW.0,
         }
     }
@@ -65,8 +70,18 @@ impl FailedWrites {
     /// Whether another primary is to be tried.
     #[must_use]
     pub fn is_conclusive(&self) -> bool {
-        self.lasting >= LASTING && (self.failure == WriteFailure::Replication || self.count >= 3)
+        self.lasting >= LASTING && (self.failure != WriteFailure::Primary || self.count >= 3)
     }
+}
+
+/// Whether the primary is not voted down only because of supervisors that have missed heartbeats for half of `voter_ttl`. One that was lost
+/// together with the primary would otherwise keep it in office until its votes expire.
+#[must_use]
+#[doc(hidden)]
+pub fn is_kept_by_silent_voters(facts: &ElectionFacts, settings: &Settings) -> bool {
+    let Some(primary) = &facts.primary else { return false };
+    let is_down = |settings: &Settings| consensus_of(facts, settings, primary).verdict == Verdict::Unhealthy;
+    !is_down(settings) && is_down(&Settings { voter_ttl: settings.voter_ttl / 2, ..settings.clone() })
 }
 
 /// An earlier change of a repository's primary after failed writes.

@@ -31,7 +31,7 @@ pub use virtual_storage::{Lags, RecordedShard, ShardFacts};
 #[doc(hidden)]
 pub use {
     facts::NoCandidate,
-    failing::{LeftPrimary, successor_of_failing},
+    failing::{LeftPrimary, is_kept_by_silent_voters, successor_of_failing},
     local::choose_local,
     virtual_storage::{ShardDecision, ShardElection, decide_shard, follow, shard_refusals},
 };
