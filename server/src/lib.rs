@@ -33,9 +33,6 @@
 
 pub mod access;
 mod api;
-mod background;
-#[doc(hidden)] // For the program.
-pub mod certificate;
 pub mod direct;
 mod explain;
 pub mod model;
@@ -43,7 +40,6 @@ mod observer;
 pub mod operations;
 mod overview;
 mod probes;
-mod router;
 #[doc(hidden)] // For the command line.
 pub mod text;
 pub mod words;
@@ -52,4 +48,6 @@ pub use access::{Access, Caller, Role};
 pub use api::Api;
 #[doc(hidden)] // For the program's tests.
 pub use api::describe;
-pub use router::{FieldPath, LocalRouter, Router, RouterOptions, RouterPort, RouterStatus};
+#[doc(hidden)]
+pub use quorate_router::certificate;
+pub use quorate_router::{FieldPath, LocalRouter, Router, RouterOptions, RouterPort, RouterStatus};

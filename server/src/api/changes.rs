@@ -3,7 +3,6 @@
 use super::{Api, Refusal, feed};
 use crate::{
     access::Role,
-    background::Background,
     model::{ChangeKind, ClusterChange},
     text,
 };
@@ -13,6 +12,7 @@ use quorate::{
     PrimaryEvent, Supervisor,
     rules::{health::Verdict, ids::NodeId},
 };
+use quorate_router::background::Background;
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,

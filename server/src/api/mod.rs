@@ -21,12 +21,10 @@ pub(crate) use refusal::Refusal;
 
 use crate::{
     access::{self, Access, Caller, Role},
-    background::Background,
     model::{Answer, Source, VERSION},
     observer::{Observer, Snapshot},
     operations::Jobs,
     probes::{self, EventLoop},
-    router::Router,
     text,
     words::millis,
 };
@@ -37,6 +35,7 @@ use actix_web::{
 use changes::Changes;
 use futures_util::TryFutureExt;
 use quorate::{Supervisor, telemetry::prometheus::Registry};
+use quorate_router::{Router, background::Background};
 use serde::Serialize;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{

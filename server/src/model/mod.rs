@@ -26,7 +26,8 @@ pub use zones::{NodeZone, ZoneOperation, ZoneRequest};
 
 pub use crate::api::target::Lookup;
 
-use crate::{operations::OperationRecord, router::RouterStatus};
+use crate::operations::OperationRecord;
+use quorate_router::RouterStatus;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

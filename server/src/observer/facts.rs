@@ -1,9 +1,6 @@
 //! The state of a cluster at one time, as plain values.
 
-use crate::{
-    router::RouterStatus,
-    words::{duration, millis, number},
-};
+use crate::words::{duration, millis, number};
 use quorate::{
     ClusterStatus,
     messages::health::NodeHealth,
@@ -18,6 +15,7 @@ use quorate::{
     },
     store::{Operation, UnfinishedCopy, VacuumBlocker},
 };
+use quorate_router::RouterStatus;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 

@@ -9,13 +9,12 @@ mod reader;
 pub(crate) use facts::{Facts, NodeFacts};
 
 use crate::{
-    background::Background,
     overview::{self, Built},
-    router::Waiting,
     text,
 };
 use actix_web::web::Bytes;
 use quorate::Supervisor;
+use quorate_router::{Waiting, background::Background};
 use reader::Reader;
 use std::{
     io,

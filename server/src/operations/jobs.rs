@@ -1,7 +1,7 @@
 //! Plans operations, and carries them out on a thread of their own, once for each id.
 
 use super::{Operation, OperationReport, OperationState, Request, cluster, drain, primaries, repositories};
-use crate::{access::Caller, api::Refusal, background::Background, observer::Observer};
+use crate::{access::Caller, api::Refusal, observer::Observer};
 use actix_web::{ResponseError, http::StatusCode};
 use futures_util::future::BoxFuture;
 use quorate::{
@@ -9,6 +9,7 @@ use quorate::{
     rules::{election::ElectionFacts, epoch::Epoch},
     store::{Current, NewOperation},
 };
+use quorate_router::background::Background;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,

@@ -21,7 +21,7 @@ use quorate::{
     rules::{ids::RelativePath, settings::Profile},
     store::{NewRepository, Outcome, RepositoryStore as _, memory::MemoryStore},
 };
-use quorate_server::RouterOptions;
+use quorate_router::RouterOptions;
 use std::{
     error::Error,
     panic::set_hook,

@@ -15,7 +15,7 @@ use quorate::{
     store::memory::MemoryStore,
     transport::{DialOptions, grpc::GrpcTransport},
 };
-use quorate_server::{LocalRouter, RouterOptions};
+use quorate_router::{LocalRouter, RouterOptions};
 use std::{
     collections::BTreeMap,
     error::Error,

@@ -6,7 +6,7 @@ use super::{
     target,
 };
 use quorate::{Error, rules::ids::NodeId, store::StoreErrorKind, testing::wait};
-use quorate_server::RouterOptions;
+use quorate_router::RouterOptions;
 use std::time::Duration;
 use tonic::{Code, Status};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};

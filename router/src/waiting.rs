@@ -1,7 +1,6 @@
 //! The calls that wait for a primary or an up-to-date replica.
 
 use super::refusal::{self, TOO_MANY_WAIT};
-use crate::words::millis;
 use quorate::{
     rules::election::Target,
     telemetry::{Meter, metrics},
@@ -10,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -32,7 +32,8 @@ pub struct RouterStatus {
     pub repositories: Vec<String>,
 }
 
-pub(crate) struct Waiting {
+/// The calls that wait in one router.
+pub struct Waiting {
     calls: Mutex<Calls>,
     meter: Meter,
 }
@@ -59,7 +60,8 @@ impl Waiting {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn status(&self) -> RouterStatus {
+    /// What waits now.
+    pub fn status(&self) -> RouterStatus {
         let calls = self.calls();
         let mut most: Vec<(&Target, &Here)> = calls.by_repository.iter().collect();
         most.sort_by_key(|(_, here)| std::cmp::Reverse(here.calls));
@@ -101,6 +103,10 @@ impl Waiting {
             to.set(&metrics::ROUTED_WAITING, &[], u32::try_from(waiting).unwrap_or(u32::MAX).into());
         }
     }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A call that waits.

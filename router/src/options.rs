@@ -1,7 +1,6 @@
 //! The settings of the router: where it listens, and what it does with which calls.
 
 use super::{metadata::PATH_KEY, port::RouterPort};
-use crate::words::parse_duration;
 use quorate::{
     Supervisor,
     config::ElectionStrategy,
@@ -179,7 +178,9 @@ pub(super) fn supported(supervisor: &Supervisor) -> Result<(), String> {
 }
 
 fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    parse_duration(&String::deserialize(from)?).map_err(D::Error::custom)
+    let text = String::deserialize(from)?;
+    let wrong = |_| D::Error::custom(format!("{text:?} is not allowed: it must be a duration such as 10s"));
+    humantime::parse_duration(&text).map_err(wrong)
 }
 
 /// Numbers of nested message fields: `1.3` is field 3 of the message in field 1.

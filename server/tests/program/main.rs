@@ -1,24 +1,16 @@
 //! The program as a process: signals, exit codes, sockets, tokens.
 
-#[path = "program/copies.rs"]
 mod copies;
-#[path = "program/daily.rs"]
 mod daily;
-#[path = "program/drills.rs"]
 mod drills;
-#[path = "program/exit_codes.rs"]
 mod exit_codes;
-#[path = "program/hooks.rs"]
 mod hooks;
-#[path = "program/import.rs"]
 mod import;
-#[path = "../../tests/support/postgres.rs"]
+#[path = "../../../tests/support/postgres.rs"]
 mod postgres;
-#[path = "program/process.rs"]
 mod process;
-#[path = "../../tests/support/server.rs"]
+#[path = "../../../tests/support/server.rs"]
 mod server;
-#[path = "program/surroundings.rs"]
 mod surroundings;
 
 use process::{Node, Program, ask, run, until};

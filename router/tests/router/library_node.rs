@@ -9,7 +9,7 @@ use quorate::{
     node::{ReplicaChannel, ReplicaData, StorageNode, StoredRepository},
     transport::grpc::BytesCodec,
 };
-use quorate_server::RouterOptions;
+use quorate_router::RouterOptions;
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch};
 use tonic::{

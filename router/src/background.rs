@@ -10,14 +10,14 @@ use tokio::{
 
 /// A thread with a runtime of its own. Ends with the last clone.
 #[derive(Clone)]
-pub(crate) struct Background {
+pub struct Background {
     runtime: Handle,
     _running: mpsc::Sender<()>,
 }
 
 impl Background {
     /// Starts a thread. `nice` lowers its priority: threads with a lower number run first if processors are short.
-    pub(crate) fn start(name: &str, nice: i32) -> io::Result<Background> {
+    pub fn start(name: &str, nice: i32) -> io::Result<Background> {
         let (running, mut stopped) = mpsc::channel::<()>(1);
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -29,22 +29,22 @@ impl Background {
     }
 
     /// The caller's runtime, instead of a thread.
-    pub(crate) fn here() -> Background {
+    pub(super) fn here() -> Background {
         Background { runtime: Handle::current(), _running: mpsc::channel(1).0 }
     }
 
     /// Starts a task.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(task);
     }
 
     /// Runs a call there. `None`: the supervisor is stopping.
-    pub(crate) async fn run<T: Send + 'static>(&self, call: impl Future<Output = T> + Send + 'static) -> Option<T> {
+    pub async fn run<T: Send + 'static>(&self, call: impl Future<Output = T> + Send + 'static) -> Option<T> {
         self.runtime.spawn(call).await.ok()
     }
 }
 
 /// Lowers the priority of the current thread, so that the supervisor's runs first. Without permission nothing changes.
-pub(crate) fn yield_to_others(nice: i32) {
+fn yield_to_others(nice: i32) {
     let _ = rustix::process::nice(nice);
 }

@@ -5,7 +5,7 @@
 //!
 //! ```no_run
 //! # async fn route(supervisor: quorate::Supervisor) -> Result<(), Box<dyn std::error::Error>> {
-//! use quorate_server::{Router, RouterOptions};
+//! use quorate_router::{Router, RouterOptions};
 //!
 //! let mut options = RouterOptions::default();
 //! options.repeatable = vec!["/my.Blobs/Put".to_owned()];
@@ -36,8 +36,15 @@
 //! | `refusal` | errors with their reasons |
 //! | `record`, `waiting` | metrics, and the calls that wait, for `quorate status` and the page |
 
+#![forbid(unsafe_code)]
+#![deny(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::todo, clippy::dbg_macro)]
+
 mod acknowledge;
+#[doc(hidden)] // Shared with the HTTP API.
+pub mod background;
 mod call;
+#[doc(hidden)] // Shared with the HTTP API.
+pub mod certificate;
 mod create;
 mod failing;
 mod field;
@@ -66,7 +73,8 @@ pub use options::{FieldPath, RouterOptions};
 pub use port::RouterPort;
 pub use waiting::RouterStatus;
 
-pub(crate) use waiting::Waiting;
+#[doc(hidden)] // For `quorate status`.
+pub use waiting::Waiting;
 
 use crate::background::Background;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
@@ -179,7 +187,9 @@ impl Router {
         self.waiting.status()
     }
 
-    pub(crate) fn waiting(&self) -> Arc<Waiting> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiting(&self) -> Arc<Waiting> {
         Arc::clone(&self.waiting)
     }
 

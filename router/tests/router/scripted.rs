@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::{body::Incoming, client::conn::http2::SendRequest, server::conn::http2::Builder};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate::{Config, testing::wait};
-use quorate_server::RouterOptions;
+use quorate_router::RouterOptions;
 use std::{
     convert::Infallible,
     sync::{Arc, Mutex},

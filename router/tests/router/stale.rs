@@ -16,7 +16,7 @@ use tonic::Code;
 
 /// A router that has served a read and a write, and has then lost the database.
 async fn without_database(stale_reads: bool) -> (World<ScriptedNode>, RawClient) {
-    let change = |options: &mut quorate_server::RouterOptions| {
+    let change = |options: &mut quorate_router::RouterOptions| {
         (options.hold, options.stale_reads) = (Duration::from_millis(300), stale_reads);
     };
     let world = World::scripted(change, async |_| succeeds(b"")).await;

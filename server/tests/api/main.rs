@@ -1,18 +1,11 @@
 //! The API with scripted nodes and the memory store.
 
-#[path = "api/answers.rs"]
 mod answers;
-#[path = "api/availability.rs"]
 mod availability;
-#[path = "api/copies.rs"]
 mod copies;
-#[path = "api/history.rs"]
 mod history;
-#[path = "api/import.rs"]
 mod import;
-#[path = "api/operations.rs"]
 mod operations;
-#[path = "api/removals.rs"]
 mod removals;
 
 use actix_web::{

@@ -4,7 +4,7 @@ use super::{Client, LIMIT, World, reason, refusal};
 use futures_util::{StreamExt as _, stream};
 use http::uri::PathAndQuery;
 use quorate::{rules::epoch::Generation, testing::wait, transport::grpc::BytesCodec};
-use quorate_server::{Router, RouterOptions};
+use quorate_router::{Router, RouterOptions};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use std::{
     sync::Arc,

@@ -1,11 +1,8 @@
 //! The live page in headless Chromium, which has to be installed.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, clippy::panic)]
 
-#[path = "page/browser.rs"]
 mod browser;
-#[path = "page/overview.rs"]
 mod overview;
-#[path = "page/server.rs"]
 mod server;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -59,7 +56,7 @@ fn a_browser_of_five_years_ago_shows_the_same() {
     browser.until("!document.querySelector('#rest').innerText.includes('Nothing changed.')");
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
     // A browser drops a whole rule if it does not know one of its selectors.
-    let page = include_str!("../src/page/index.html");
+    let page = include_str!("../../src/page/index.html");
     let selectors = page.split('{').filter_map(|rule| rule.rsplit(['}', ';']).next());
     let shared: Vec<&str> = selectors.filter(|selector| selector.contains(":has(") && selector.contains(',')).collect();
     assert_eq!(shared, Vec::<&str>::new());
@@ -314,7 +311,7 @@ fn text_has_sufficient_contrast_in_dark_and_light() {
         server.send(&if nodes == 3 { failed_over() } else { large(nodes) });
         browser.until(&format!("nodes.rows.length + grid.children.length === {nodes}"));
         browser.eval("document.querySelectorAll('details').forEach((it) => it.open = true)");
-        assert_eq!(browser.eval(include_str!("page/contrast.js")), json!([]), "{scheme}, {nodes} nodes");
+        assert_eq!(browser.eval(include_str!("contrast.js")), json!([]), "{scheme}, {nodes} nodes");
         backgrounds.push(browser.eval("getComputedStyle(document.body).backgroundColor"));
     }
     assert_ne!(backgrounds[0], backgrounds[3], "dark and light look the same");

@@ -4,15 +4,10 @@
 //! `promtool`, `shellcheck` and `systemd-analyze` are used where they are installed; `scripts/test` installs the first two.
 //! The Debian package needs `dpkg`, which other systems have as a package, too.
 
-#[path = "packaging/containers.rs"]
 mod containers;
-#[path = "packaging/debian.rs"]
 mod debian;
-#[path = "packaging/monitoring.rs"]
 mod monitoring;
-#[path = "packaging/promql.rs"]
 mod promql;
-#[path = "packaging/systemd.rs"]
 mod systemd;
 
 use serde_json::{Value, json};

@@ -1,24 +1,14 @@
 //! The router, between gRPC clients and storage nodes in this process.
 
-#[path = "router/blobs.rs"]
 mod blobs;
-#[path = "router/failover.rs"]
 mod failover;
-#[path = "router/gray.rs"]
 mod gray;
-#[path = "router/guarded.rs"]
 mod guarded;
-#[path = "router/library.rs"]
 mod library;
-#[path = "router/library_node.rs"]
 mod library_node;
-#[path = "router/passing.rs"]
 mod passing;
-#[path = "router/scripted.rs"]
 mod scripted;
-#[path = "router/stale.rs"]
 mod stale;
-#[path = "router/transparent.rs"]
 mod transparent;
 
 use blobs::{BlobNode, Next};
@@ -42,7 +32,7 @@ use quorate::{
         grpc::{BytesCodec, GrpcTransport, NodeChannel},
     },
 };
-use quorate_server::{Router, RouterOptions};
+use quorate_router::{Router, RouterOptions};
 use std::{
     collections::BTreeSet,
     sync::{

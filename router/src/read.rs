@@ -9,8 +9,8 @@ use super::{
     retry::Failure,
     service::Calls,
     target,
+    waiting::millis,
 };
-use crate::words::millis;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use quorate::{
