@@ -1,18 +1,15 @@
 //! Tests that need a real PostgreSQL server: errors, locks, triggers, and failure drills.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
-#[path = "support/postgres.rs"]
-mod postgres;
+use quorate_test_postgres as postgres;
 
-#[path = "support/pooler.rs"]
-mod pooler;
+use quorate_test_postgres::pooler;
 
 #[cfg(feature = "grpc")]
 #[path = "support/restored.rs"]
 mod restored;
 
-#[path = "support/server.rs"]
-mod server;
+use quorate_test_postgres::server;
 
 #[path = "support/synced.rs"]
 mod synced;

@@ -17,9 +17,7 @@ pub mod sample;
 pub mod scale;
 pub mod served;
 
-#[allow(missing_docs, clippy::missing_panics_doc, reason = "the tests' own")]
-#[path = "../../tests/support/postgres.rs"]
-pub mod postgres;
+pub use quorate_test_postgres as postgres;
 
 /// Any error. A failed measurement is not repeated.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;

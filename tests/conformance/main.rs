@@ -10,8 +10,7 @@ mod sqlite;
 mod stored;
 #[cfg(feature = "grpc")]
 mod stored_node;
-#[path = "../support/postgres.rs"]
-mod support;
+use quorate_test_postgres as support;
 
 use proptest::{
     collection::vec,

@@ -13,9 +13,7 @@ mod cluster;
 mod disk;
 
 #[cfg(feature = "postgres")]
-#[allow(clippy::disallowed_methods, reason = "starts a server; nothing here is on an arbiter")]
-#[path = "../support/postgres.rs"]
-mod postgres;
+use quorate_test_postgres as postgres;
 
 mod adoption;
 mod fence;

@@ -9,5 +9,4 @@ mod health;
 mod lab;
 mod routing;
 mod shard;
-#[path = "../support/postgres.rs"]
-mod support;
+use quorate_test_postgres as support;

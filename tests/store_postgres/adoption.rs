@@ -3,7 +3,7 @@
 
 use super::{praefect::Praefect, *};
 
-pub(crate) const SCHEMA: &str = include_str!("praefect_16_7.sql");
+pub(crate) const SCHEMA: &str = crate::postgres::PRAEFECT_SCHEMA;
 pub(crate) const DATA: &str = include_str!("praefect_data.sql");
 
 /// A database as Praefect left it.

@@ -50,7 +50,7 @@ const JOBS: [Job; 5] = [
         include: "nodes",
         proto: "blobs.proto",
         package: "quorate.blobs.v1",
-        output: "examples/blobs/generated.rs",
+        output: "examples/blobs/src/generated.rs",
         server: true,
     },
 ];

@@ -11,7 +11,7 @@ use quorate::{
 };
 use quorate_benches::{Result, postgres, sample::Samples};
 
-const PRAEFECT: &str = include_str!("../../../tests/store_postgres/praefect_16_7.sql");
+const PRAEFECT: &str = quorate_test_postgres::PRAEFECT_SCHEMA;
 const FILL: &str = "
 INSERT INTO schema_migrations VALUES ('first', now());
 INSERT INTO repositories (virtual_storage, relative_path, generation, \"primary\", replica_path)

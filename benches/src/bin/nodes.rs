@@ -1,27 +1,19 @@
 //! What does a node library cost? `cargo run --release -p quorate-benches --bin nodes -- COMMAND...`
 //!
-//! `COMMAND` starts the example for blobs in any language, as `target/release/examples/blobs`. Measures writes to one node, and to three
+//! `COMMAND` starts the example for blobs in any language, as `target/release/blobs`. Measures writes to one node, and to three
 //! that forward them to each other, all on this machine. Before that it measures a server in Rust with the same store and no library.
 
-#[allow(dead_code, reason = "the example uses the rest")]
-#[path = "../../../examples/blobs/store.rs"]
-mod store;
-
-#[allow(clippy::all, clippy::pedantic, dead_code, unreachable_pub, reason = "generated")]
-mod generated {
-    include!("../../../examples/blobs/generated.rs");
-}
-
 use futures_util::future::join_all;
-use generated::{
-    Blob, GetRequest, ListRequest, PutReply,
-    blobs_client::BlobsClient,
-    blobs_server::{Blobs, BlobsServer},
-};
 use quorate_benches::{
     Result,
     sample::{Samples, machine},
 };
+use quorate_blobs::proto::{
+    Blob, GetRequest, ListRequest, PutReply,
+    blobs_client::BlobsClient,
+    blobs_server::{Blobs, BlobsServer},
+};
+use quorate_blobs::store;
 use std::{
     net::{Ipv4Addr, TcpListener},
     path::Path,

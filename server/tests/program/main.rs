@@ -6,11 +6,9 @@ mod drills;
 mod exit_codes;
 mod hooks;
 mod import;
-#[path = "../../../tests/support/postgres.rs"]
-mod postgres;
+use quorate_test_postgres as postgres;
 mod process;
-#[path = "../../../tests/support/server.rs"]
-mod server;
+use quorate_test_postgres::server;
 mod surroundings;
 
 use process::{Node, Program, ask, run, until};

@@ -6,6 +6,7 @@ use crate::{
     upload::{self, Upload},
 };
 use futures_util::{FutureExt as _, future::BoxFuture, stream};
+use proto::{Blob, GetRequest, ListRequest, PutReply, blobs_client::BlobsClient, blobs_server};
 use quorate::{
     fencing::{EpochGuard, EpochStore as _, MemoryEpochStore},
     node::{ReplicaChannel, ReplicaData, StorageNode, StoredRepository},
@@ -18,6 +19,7 @@ use quorate::{
         grpc::{BytesCodec, GrpcTransport},
     },
 };
+pub(crate) use quorate_blobs::proto;
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -37,12 +39,6 @@ use tonic::{
     server::{Grpc, NamedService},
     transport::Server,
 };
-
-#[allow(clippy::all, clippy::pedantic, reason = "generated")]
-pub(crate) mod proto {
-    include!("../../../../examples/blobs/generated.rs");
-}
-use proto::{Blob, GetRequest, ListRequest, PutReply, blobs_client::BlobsClient, blobs_server};
 
 /// The only one, to which all nodes belong.
 pub(crate) fn virtual_storage() -> VirtualStorage {

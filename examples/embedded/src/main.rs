@@ -1,6 +1,6 @@
 //! A supervisor in an actix-web application, with quorate's API and live page under `/quorate/`.
 //!
-//! `cargo run -p quorate-embedded-example -- quorate.toml 127.0.0.1:8080`. Its dependencies are in `tests/embedded/Cargo.toml`.
+//! `cargo run -p quorate-embedded-example -- quorate.toml 127.0.0.1:8080`.
 //!
 //! ```text
 //! curl -i http://127.0.0.1:8080/project/group/project.git

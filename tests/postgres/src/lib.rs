@@ -4,7 +4,9 @@
 //! the pipe closes, and the shell stops the server and removes its files. If `DATABASE_URL` is set, that server is used
 //! instead; its role must be able to create databases and roles. Without a server the tests fail; they are never
 //! skipped.
-#![allow(dead_code, reason = "each test binary uses its part")]
+
+pub mod pooler;
+pub mod server;
 
 use quorate::store::postgres::{PostgresOptions, PostgresStore};
 use std::{
@@ -19,6 +21,8 @@ use std::{
 };
 use tokio_postgres::{Client, NoTls};
 
+/// The schema of a database of Praefect 16.7.
+pub const PRAEFECT_SCHEMA: &str = include_str!("praefect_16_7.sql");
 const TEMPLATE: &str = "quorate_template";
 /// A role that needs a password.
 pub const GUARDED: &str = "guarded";

@@ -1,24 +1,23 @@
 //! A highly available service for blobs: `quorate::node` keeps the replicas equal. The data lies in an embedded database.
-//!
-//! `cargo run --example blobs -- --name g1 --listen 127.0.0.1:2305 --data FOLDER` starts one node. With
-//! `QUORATE_NODE_TOKEN` in its environment it accepts only calls that are signed with that token.
 
 use quorate::{
     config::Secret,
     node::{ReplicaChannel, ReplicaData, StorageNode, StoredRepository},
+    rules::ids::Storage,
 };
-use std::{error::Error, path::PathBuf, sync::Arc};
+use std::{error::Error, net::SocketAddr, path::Path, sync::Arc};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::Iter;
 use tonic::{Request, Response, Status, transport::Server};
 
-mod store;
+pub mod store;
 
+/// Generated from `blobs.proto`.
 #[allow(clippy::all, clippy::pedantic, reason = "generated")]
-mod generated {
+pub mod proto {
     include!("generated.rs");
 }
-use generated::{
+use proto::{
     Blob, GetRequest, ListRequest, PutReply,
     blobs_client::BlobsClient,
     blobs_server::{self, BlobsServer},
@@ -68,21 +67,17 @@ impl blobs_server::Blobs for Blobs {
     }
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [_, name, _, listen, _, data] = arguments.as_slice() else {
-        return Err("usage: --name --listen --data".into());
-    };
-    let (folder, mut stopped) = (PathBuf::from(data), signal(SignalKind::terminate())?);
-    let store = Arc::new(Store::open(&folder.join("blobs")).await?);
-    let node = StorageNode::open(name.parse()?, folder.join("epochs"), store.clone())?;
+/// Runs one node until SIGTERM. With `QUORATE_NODE_TOKEN` in the environment it accepts only calls that are signed with that token.
+pub async fn serve(name: Storage, listen: SocketAddr, data: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let mut stopped = signal(SignalKind::terminate())?;
+    let store = Arc::new(Store::open(&data.join("blobs")).await?);
+    let node = StorageNode::open(name, data.join("epochs"), store.clone())?;
     let node = node.with_token(&Secret::new(std::env::var("QUORATE_NODE_TOKEN").unwrap_or_default()));
     let (health, checks) = tonic_health::server::health_reporter();
     health.set_service_status("", tonic_health::ServingStatus::Serving).await;
     let server = Server::builder().layer(node.layer()).add_routes(node.services()).add_service(checks);
     tokio::select! {
-        served = server.add_service(BlobsServer::new(Blobs(node, store))).serve(listen.parse()?) => Ok(served?),
+        served = server.add_service(BlobsServer::new(Blobs(node, store))).serve(listen) => Ok(served?),
         _ = stopped.recv() => Ok(()),
     }
 }

@@ -1,6 +1,6 @@
 //! Runs PgBouncer in front of a test's database, on the loopback interface. It ends with the process that started it.
 
-use crate::postgres::{as_postgres, chown_to_postgres};
+use crate::{as_postgres, chown_to_postgres};
 use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},

@@ -1,16 +1,16 @@
 //! Blobs in an embedded database, by the number of their repository and their key.
 
-use super::generated::Blob;
+use crate::proto::Blob;
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use std::{error::Error, path::Path, sync::Arc};
 use tonic::Status;
 
 const BLOBS: TableDefinition<(i64, &str), &[u8]> = TableDefinition::new("blobs");
 
-pub(crate) struct Store(Arc<Database>);
+pub struct Store(Arc<Database>);
 
 impl Store {
-    pub(crate) async fn open(path: &Path) -> Result<Self, Box<dyn Error>> {
+    pub async fn open(path: &Path) -> Result<Self, Box<dyn Error + Send + Sync>> {
         let store = Self(Arc::new(Database::create(path)?));
         // Creates the table.
         store.write(0, false, Vec::new()).await?;
@@ -18,12 +18,12 @@ impl Store {
     }
 
     /// Stores a blob, or replaces it.
-    pub(crate) async fn put(&self, repository: i64, blob: Blob) -> Result<(), Status> {
+    pub async fn put(&self, repository: i64, blob: Blob) -> Result<(), Status> {
         self.write(repository, false, vec![blob]).await
     }
 
     /// Replaces all blobs of a repository at once.
-    pub(crate) async fn replace(&self, repository: i64, blobs: Vec<Blob>) -> Result<(), Status> {
+    pub async fn replace(&self, repository: i64, blobs: Vec<Blob>) -> Result<(), Status> {
         self.write(repository, true, blobs).await
     }
 
@@ -46,13 +46,13 @@ impl Store {
         written.await.map_err(failed)?.map_err(|error: redb::Error| failed(error))
     }
 
-    pub(crate) fn get(&self, repository: i64, key: &str) -> Result<Option<Blob>, Status> {
+    pub fn get(&self, repository: i64, key: &str) -> Result<Option<Blob>, Status> {
         let table = self.0.begin_read().map_err(failed)?.open_table(BLOBS).map_err(failed)?;
         let found = table.get((repository, key)).map_err(failed)?;
         Ok(found.map(|data| Blob { key: key.to_owned(), data: data.value().to_owned() }))
     }
 
-    pub(crate) fn list(&self, repository: i64) -> Result<Vec<Blob>, Status> {
+    pub fn list(&self, repository: i64) -> Result<Vec<Blob>, Status> {
         let table = self.0.begin_read().map_err(failed)?.open_table(BLOBS).map_err(failed)?;
         let blobs = table.range((repository, "")..(repository + 1, "")).map_err(failed)?.map(|entry| {
             let (key, data) = entry.map_err(failed)?;

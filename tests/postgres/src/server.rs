@@ -1,7 +1,6 @@
 //! A PostgreSQL server that a test stops and starts. It ends when dropped, and with the test's process.
-#![allow(dead_code, reason = "each test binary uses its part")]
 
-use crate::postgres::{chown_to_postgres, server_program};
+use crate::{chown_to_postgres, server_program};
 use std::{
     io::{BufRead, BufReader, Write},
     path::PathBuf,
@@ -19,6 +18,7 @@ pub struct Server {
 
 impl Server {
     /// Creates a server without starting it. Every role can connect; only `guarded` needs a password.
+    #[allow(clippy::new_without_default, reason = "it runs initdb")]
     pub fn new() -> Server {
         let data = home().join("data");
         let options = ["-A", "trust", "-U", "postgres", "-N", "-E", "UTF8", "--locale=C.UTF-8", "-D"];
