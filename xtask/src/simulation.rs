@@ -1,13 +1,13 @@
 //! `cargo run -p xtask -- simulation` checks that the simulation finds known defects, and counts the histories that it needs.
 //!
-//! The defects are in `benches/src/bin/simulation/defects.toml`. All of them are built into one program, in the copy of the workspace
+//! The defects are in `simulation/defects.toml`. All of them are built into one program, in the copy of the workspace
 //! that `guards` uses, because a build for each would take hours.
 
 use crate::guards::{Change, Copy};
 use serde::Deserialize;
 use std::{error::Error, fs, path::Path, process::Command};
 
-const DEFECTS: &str = "benches/src/bin/simulation/defects.toml";
+const DEFECTS: &str = "simulation/defects.toml";
 /// Maximum number of histories for one defect.
 const SEEDS: &str = "10000";
 
@@ -51,7 +51,7 @@ pub fn run(names: &[&str]) -> Result<bool, Box<dyn Error>> {
     for change in defects.iter().flat_map(Defect::changes) {
         fs::write(copy.tree.join(&change.file), change.apply(&copy.tree)?)?;
     }
-    let cargo = ["build", "--release", "-p", "quorate-benches", "--bin", "simulation"];
+    let cargo = ["build", "--release", "-p", "quorate-simulation"];
     let built =
         Command::new("cargo").current_dir(&copy.tree).env("CARGO_TARGET_DIR", &copy.target).args(cargo).status()?;
     if !built.success() {

@@ -1,6 +1,6 @@
 //! Searches for faults that no other test plays: plays whole clusters in simulated time, with everything that can go wrong.
 //!
-//! `cargo run --release -p quorate-benches --bin simulation -- --seeds 1000` plays a thousand histories. Each seed has one history, the
+//! `cargo run --release -p quorate-simulation -- --seeds 1000` plays a thousand histories. Each seed has one history, the
 //! same in every process. Supervisors, routers and storage nodes are the real ones; simulated are the network between them, the
 //! database, disks and clocks.
 //!
