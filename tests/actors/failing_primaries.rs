@@ -71,7 +71,8 @@ async fn nothing_moves_on_evidence_about_an_earlier_epoch_or_while_failover_is_p
 
 #[actix::test]
 async fn an_unreachable_primary_is_replaced_once_the_supervisors_that_vote_it_up_are_silent() {
-    let world = World::new(Profile::Default);
+    let mut world = World::new(Profile::Default);
+    world.settings.expected_supervisors = Some(3);
     let (nodes, settings, meter) = (world.nodes.clone(), world.settings.clone(), world.meter.clone());
     let far = World { store: Arc::new(world.store.beside()), transport: Default::default(), nodes, settings, meter };
     let (one, _two, _three) = (world.supervisor("s1").await, far.supervisor("s2").await, far.supervisor("s3").await);

@@ -74,14 +74,15 @@ impl FailedWrites {
     }
 }
 
-/// Whether the primary is not voted down only because of supervisors that have missed heartbeats for half of `voter_ttl`. One that was lost
-/// together with the primary would otherwise keep it in office until its votes expire.
+/// Whether the primary is not voted down although no supervisor votes it up that has sent a heartbeat within half of `voter_ttl`. Supervisors
+/// that were lost together with the primary would otherwise keep it in office. Its successor still needs a majority of unexpired votes.
 #[must_use]
 #[doc(hidden)]
 pub fn is_kept_by_silent_voters(facts: &ElectionFacts, settings: &Settings) -> bool {
     let Some(primary) = &facts.primary else { return false };
-    let is_down = |settings: &Settings| consensus_of(facts, settings, primary).verdict == Verdict::Unhealthy;
-    !is_down(settings) && is_down(&Settings { voter_ttl: settings.voter_ttl / 2, ..settings.clone() })
+    let recent = Settings { voter_ttl: settings.voter_ttl.checked_div(2).unwrap_or_default(), ..settings.clone() };
+    let recent = consensus_of(facts, &recent, primary).tally;
+    recent.up == 0 && recent.down > 0 && consensus_of(facts, settings, primary).verdict != Verdict::Unhealthy
 }
 
 /// An earlier change of a repository's primary after failed writes.
