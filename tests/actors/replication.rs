@@ -404,6 +404,26 @@ async fn a_rebuilt_actor_continues_with_the_replicas_of_its_predecessor() {
 }
 
 #[actix::test]
+async fn a_copy_that_may_read_from_a_dead_primary_starts_again_under_its_successor() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    let (running, seen) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
+    let (hang, log) = (hangs(&running), Arc::clone(&seen));
+    let transfer = move |replication: Replication<u64>| {
+        log.lock().unwrap().push((replication.source.storage().clone(), replication.fence.clone().unwrap().primary));
+        hang(replication)
+    };
+    outdated_on_g3(&world, &one, "r").await;
+    world.node("g1").answers(DEAD);
+    verdict(&one, "g1", Verdict::Unhealthy).await;
+    let _replication = replicate(&one, transfer).await;
+    wait::until("a copy runs", LIMIT, || running.load(Ordering::SeqCst) == 1).await;
+    one.primary(&path("r")).await.unwrap();
+    wait::until("another copy runs", PROMPTLY, || seen.lock().unwrap().len() == 2).await;
+    assert_eq!(*seen.lock().unwrap(), [(storage("g2"), storage("g1")), (storage("g2"), storage("g2"))]);
+}
+
+#[actix::test]
 async fn a_bulk_failover_goes_first() {
     let world = World::new(Profile::Default);
     let mut config = world.config("s1");

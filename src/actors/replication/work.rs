@@ -15,6 +15,7 @@ use crate::{
     },
     rules::{
         cache::replicas::Scope,
+        election::Target,
         ids::{NodeId, RepositoryId, Storage, VirtualStorage, Voter},
         replication::{
             BulkFailovers, CancelReason, Leases, Next, Repeats, ReplicationOptions, ReplicationSchedule, UnableNodes,
@@ -440,6 +441,9 @@ impl Replication {
                 Err(TryRecvError::Lagged(_)) => Change::everything(ChangeKind::Replicas),
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return,
             };
+            if change.kind == ChangeKind::Primaries {
+                self.cancel_under_dead_primaries(&change.scope);
+            }
             match (change.kind, change.scope) {
                 (ChangeKind::Replicas, Scope::Repository(of, path)) => {
                     self.schedule.repository_changed(now, &of, &path)
@@ -449,6 +453,20 @@ impl Replication {
                 (ChangeKind::Replicas, Scope::LedBy(_)) | (ChangeKind::Primaries | ChangeKind::Votes, _) => {}
             }
             next = changes.try_recv();
+        }
+    }
+
+    /// A transfer may copy from the primary of its epoch instead of its source. When that is down and replaced, the transfer would hang, and
+    /// could not be recorded anyway.
+    fn cancel_under_dead_primaries(&mut self, changed: &Scope) {
+        let is_affected = |ClaimedReplication { virtual_storage, relative_path, fence, .. }: &ClaimedReplication| {
+            let primary = fence.as_ref().map(|fence| NodeId::new(virtual_storage.clone(), fence.primary.clone()));
+            primary.is_some_and(|primary| !self.nodes.contains(&primary))
+                && changed.may_cover(&Target::Path(virtual_storage.clone(), relative_path.clone()))
+        };
+        let affected = self.running.iter().filter(|(_, running)| is_affected(&running.replica));
+        for claim in affected.map(|(claim, _)| *claim).collect::<Vec<_>>() {
+            self.cancel(claim, CancelReason::NodeDown);
         }
     }
 
