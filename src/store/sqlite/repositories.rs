@@ -19,7 +19,7 @@ use crate::{
     store::{
         Acknowledged, Answer, AppliedWrite, Created, Deleted, NewRepository, Outcome, Refused, ReplicationStore,
         RepositoryPage, RepositoryStore, StorageChange, StoreOp, WriteResult,
-        commit_rules::{Precondition, repository_edits},
+        commit_rules::{Precondition, Repository, repository_edits},
     },
 };
 use diesel::SqliteConnection;
@@ -178,11 +178,25 @@ impl RepositoryStore for SqliteStore {
     fn writes_acknowledge<'a>(&'a self, writes: &'a [AppliedWrite]) -> Answer<'a, Option<Vec<Outcome<WriteResult>>>> {
         let (op, writes) = (StoreOp::WritesAcknowledge, writes.to_vec());
         self.write(op, move |connection| {
-            let acknowledge = |write: &AppliedWrite| {
-                let fence = Precondition::Fence(Some(write.fence.clone()));
-                edit(connection, op, write.repository, &fence, |row| row.acknowledge(write))
-            };
-            writes.iter().map(acknowledge).collect::<Result<_, _>>().map(Some)
+            let mut outcomes = Vec::with_capacity(writes.len());
+            // The row of a busy repository is read and written once for all of its consecutive writes.
+            for run in writes.chunk_by(|one, next| (one.repository, &one.fence) == (next.repository, &next.fence)) {
+                let Some(AppliedWrite { repository, fence, .. }) = run.first() else { continue };
+                let acknowledge =
+                    |row: &mut Repository| Ok(run.iter().map(|write| row.acknowledge(write)).collect::<Vec<_>>());
+                match edit(connection, op, *repository, &Precondition::Fence(Some(fence.clone())), acknowledge)? {
+                    Outcome::Done(results) => {
+                        outcomes.extend(
+                            results.into_iter().map(|result| result.map_or_else(Outcome::Refused, Outcome::Done)),
+                        );
+                    }
+                    // It has no result to replace.
+                    rejected @ (Outcome::NotFound | Outcome::Stale(_) | Outcome::EraChanged | Outcome::Refused(_)) => {
+                        outcomes.extend(vec![rejected.map(|_| WriteResult::Locked); run.len()])
+                    }
+                }
+            }
+            Ok(Some(outcomes))
         })
     }
 
