@@ -16,8 +16,9 @@ use tonic::{Code, Status};
 
 /// How long a client waits for the copies of a write that replicas have refused, as one does that has just crashed.
 const COPY_MAX: Duration = Duration::from_secs(1);
-/// The first and the longest pause while the database does not answer.
-const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(500)];
+/// The backoff while the database does not respond.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// A write that is sent to its primary.
 pub(super) struct Attempt {
@@ -100,13 +101,13 @@ impl Calls {
 
 /// A database that does not answer is asked again until the given time: acknowledging a write twice does no harm.
 async fn store(supervisor: Supervisor, write: Written, until: Instant) -> Result<(), Error> {
-    let mut pause = PAUSES[0];
+    let mut pause = BACKOFF_MIN;
     loop {
         match supervisor.acknowledge_all(slice::from_ref(&write)).await {
             Ok(mut results) => return results.pop().unwrap_or(Err(Error::Stopped)).map(drop),
             Err(error) if error.is_retryable() && Instant::now() + pause < until => sleep(pause).await,
             Err(error) => return Err(error),
         }
-        pause = (pause * 2).min(PAUSES[1]);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }

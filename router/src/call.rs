@@ -2,13 +2,13 @@
 
 use super::{
     Phase,
+    decision::{self, Decision, Facts, Failure, Wait},
     metadata::{self, PATH_KEY, Route, encoded},
     nodes::{Lane, SHARED_METADATA_MAX},
     record::Record,
     refusal::{self, REPOSITORY_NOT_FOUND},
     replay::ReplayBody,
     response::Response,
-    retry::{self, Decision, Facts, Failure},
     service::Calls,
 };
 use futures_util::future::{OptionFuture, pending};
@@ -17,7 +17,7 @@ use http_body_util::Full;
 use quorate::{
     Error,
     actors::NodeHandle,
-    rules::{election::Target, epoch::Epoch, health::error_tracker::Traffic, ids::RelativePath},
+    rules::{election::Target, health::error_tracker::Traffic, ids::RelativePath},
     telemetry::Meter,
     transport::grpc::{NodeChannel, never_arrived},
 };
@@ -66,24 +66,6 @@ pub(super) struct Failed {
     pub(super) status: Status,
     pub(super) failure: Failure,
     pub(super) wait: Wait,
-}
-
-/// What the next attempt waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
-    Nothing,
-    /// The end of the backoff.
-    Backoff,
-    /// A primary with at least this epoch, or the end of the backoff: the same node may serve again.
-    Epoch(Epoch),
-    /// Any primary.
-    Primary,
-}
-
-impl Wait {
-    pub(super) fn later_than(epoch: Option<Epoch>) -> Self {
-        epoch.and_then(|epoch| Epoch::from_i64(epoch.to_i64() + 1).ok()).map_or(Wait::Backoff, Wait::Epoch)
-    }
 }
 
 impl Failed {
@@ -233,7 +215,7 @@ impl Calls {
         call.retries.longest = call.retries.longest.max(took);
         let left = (call.retries.until + call.retries.longest).saturating_duration_since(Instant::now());
         let (is_idempotent, can_replay) = (call.is_idempotent, call.body.can_replay());
-        match retry::decide(Facts { failure, may_be_applied, is_idempotent, can_replay, is_late: left.is_zero() }) {
+        match decision::decide(Facts { failure, may_be_applied, is_idempotent, can_replay, is_late: left.is_zero() }) {
             Decision::Retry => call.record.retried(),
             Decision::Fail => return Err(status),
             Decision::NoNode => return Err(refusal::no_node(&status)),

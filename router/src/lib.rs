@@ -23,7 +23,8 @@
 //! | `service` | takes a call, and refuses what clients must not reach |
 //! | `options`, `target`, `field`, `metadata` | which calls write, which repository a call is for, and what nodes are told |
 //! | `read`, `write` | the way of each kind of call |
-//! | `call`, `retry` | one attempt, and what follows if it fails |
+//! | `call` | one attempt, and the wait before the next |
+//! | `decision` | whether to retry, wait, acknowledge or fail: pure functions |
 //! | `replay`, `response` | requests that can be sent again, and responses whose status waits for an acknowledgement |
 //! | `acknowledge` | makes a write count |
 //! | `read_quorum` | confirms a cached primary without the database |
@@ -46,6 +47,7 @@ mod call;
 #[doc(hidden)] // Shared with the HTTP API.
 pub mod certificate;
 mod create;
+mod decision;
 mod failing;
 mod field;
 mod local;
@@ -61,7 +63,6 @@ mod reflection;
 mod refusal;
 mod replay;
 mod response;
-mod retry;
 mod service;
 mod standard;
 mod target;

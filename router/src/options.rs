@@ -41,7 +41,8 @@ pub struct RouterOptions {
     pub reads: Vec<String>,
     /// Methods that write.
     pub writes: Vec<String>,
-    /// Methods without streams that may be applied twice, so that the router can repeat them when the outcome is unknown.
+    /// Idempotent unary methods, which the router retries when the outcome is unknown. In files also `idempotent`.
+    #[serde(alias = "idempotent")]
     pub repeatable: Vec<String>,
     /// Number of up-to-date replicas that must have applied a write. Default: the majority, by [`quorate::rules::quorum`].
     pub copies: Option<u32>,
@@ -53,7 +54,7 @@ pub struct RouterOptions {
     pub stale_reads: bool,
     /// Whether a primary is replaced when its writes fail although it passes its health checks. Default `true`.
     pub replace_failing_primary: bool,
-    /// Number of threads. Default: one for each processor.
+    /// Number of threads. Default: one per core.
     pub threads: Option<usize>,
 }
 
@@ -139,7 +140,7 @@ impl RouterOptions {
         })
     }
 
-    pub(super) fn is_repeatable(&self, path: &str) -> bool {
+    pub(super) fn is_idempotent(&self, path: &str) -> bool {
         is_listed(&self.repeatable, path)
     }
 }

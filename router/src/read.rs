@@ -2,11 +2,11 @@
 
 use super::{
     Phase,
-    call::{Call, Failed, Interruption, Wait},
+    call::{Call, Failed, Interruption},
+    decision::{Failure, Wait},
     metadata::{READ_KEY, Route, STALE_KEY},
     refusal::{self, REPLICA_OUTDATED},
     response::{self, Ending, Next, Response},
-    retry::Failure,
     service::Calls,
     target,
     waiting::millis,
@@ -150,14 +150,11 @@ impl Read {
             }
             Err(failed) => failed,
         };
-        failed.wait = match refusal::known_epoch(&failed.status) {
-            // The node knows a later primary than this supervisor, so the epoch was wrong and not the node.
-            Some(known) => Wait::Epoch(known),
-            None => {
-                self.tried.push(node.node().clone());
-                if nodes.len() > 1 { Wait::Nothing } else { Wait::later_than(primary.epoch.filter(|_| wants_primary)) }
-            }
-        };
+        let known = refusal::known_epoch(&failed.status);
+        if known.is_none() {
+            self.tried.push(node.node().clone());
+        }
+        failed.wait = Wait::after_read(primary.epoch.filter(|_| wants_primary), known, nodes.len() > 1);
         Err(failed)
     }
 }
@@ -212,15 +209,12 @@ impl Calls {
             }
         };
         if replicas.stale.is_some() {
-            let Replicas { primary, nodes, .. } = &mut replicas;
-            let is_allowed = self.options.stale_reads && !wants_primary;
-            if !is_allowed || !Box::pin(self.has_read_quorum(&call.target, primary, nodes)).await {
+            if wants_primary || !self.options.stale_reads {
                 return Err(self.unconfirmed(call));
             }
-            // Any other replica may have missed a write since the database last responded.
-            if nodes.iter().any(|node| *node.storage() == primary.storage) {
-                nodes.retain(|node| *node.storage() == primary.storage);
-            }
+            let confirmed =
+                Box::pin(self.confirmed_by_read_quorum(&call.target, &replicas.primary, &replicas.nodes)).await;
+            replicas.nodes = vec![confirmed.ok_or_else(|| self.unconfirmed(call))?];
         }
         Ok(replicas)
     }

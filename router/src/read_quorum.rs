@@ -1,10 +1,10 @@
-//! Confirms a cached primary without the database, so that the minority side of a network partition serves no stale reads.
+//! Confirms a cached primary without the database, so that no side of a network partition serves stale reads.
 //!
-//! A write under a later epoch has raised the epoch on a majority of the replicas. While a majority still accepts the cached epoch, its
-//! primary has every acknowledged write.
+//! An acknowledged write is on a majority of the replicas, and has raised their epoch. So the cached primary has every write while a
+//! majority accepts its epoch. Other replicas may have missed writes since they were cached, and serve no reads.
 
 use super::{metadata::Route, response, service::Calls};
-use futures_util::{StreamExt as _, future::ready, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use quorate::{
     actors::NodeHandle,
     rules::{
@@ -21,58 +21,64 @@ use std::{
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
-const METHOD: &str = "/quorate.fence.v1.Fence/Announce";
+const ANNOUNCE: &str = "/quorate.fence.v1.Fence/Announce";
 /// How long a confirmation is reused, and so how stale a read can be.
 const LEASE: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of repositories with a confirmation.
 const KEPT_MAX: usize = 100_000;
 
-/// The epoch that the replicas of each repository confirmed last, and when they were asked.
+/// The last confirmation for each repository.
 #[derive(Default)]
-pub(super) struct ConfirmedEpochs(Mutex<HashMap<Target, (Option<Epoch>, Instant)>>);
+pub(super) struct Confirmations(Mutex<HashMap<Target, Confirmation>>);
 
-impl ConfirmedEpochs {
-    fn all(&self) -> MutexGuard<'_, HashMap<Target, (Option<Epoch>, Instant)>> {
+struct Confirmation {
+    epoch: Option<Epoch>,
+    asked: Instant,
+}
+
+impl Confirmations {
+    fn all(&self) -> MutexGuard<'_, HashMap<Target, Confirmation>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Calls {
-    /// Whether a read quorum among `nodes` has lately accepted the epoch of this primary.
-    pub(super) async fn has_read_quorum(
+    /// The primary's node, if it is among the reachable `nodes` and a read quorum of them has lately accepted its epoch.
+    pub(super) async fn confirmed_by_read_quorum(
         &self,
         target: &Target,
         primary: &Primary,
         nodes: &[NodeHandle<NodeChannel>],
-    ) -> bool {
+    ) -> Option<NodeHandle<NodeChannel>> {
+        let own = nodes.iter().find(|node| *node.storage() == primary.storage)?;
         // Without a cache of replicas only the primary is known, and its fence checks the read itself.
         let (needed, asked) = (self.supervisor.read_quorum(target).await.unwrap_or(1), Instant::now());
         if nodes.len() < needed {
-            return false;
+            return None;
         }
-        if self.confirmed.all().get(target).is_some_and(|(epoch, at)| *epoch == primary.epoch && asked - *at < LEASE) {
-            return true;
+        let is_valid = |known: &Confirmation| known.epoch == primary.epoch && asked - known.asked < LEASE;
+        if self.confirmed.all().get(target).is_some_and(is_valid) {
+            return Some(own.clone());
         }
         let responses: FuturesUnordered<_> = nodes.iter().map(|node| self.accepts(target, primary, node)).collect();
-        let accepted = responses.filter(|accepts| ready(*accepts)).take(needed).count();
-        if timeout(TIMEOUT, accepted).await != Ok(needed) {
-            return false;
+        let accepted = responses.filter_map(std::future::ready).take(needed).count();
+        if timeout(TIMEOUT, accepted).await.ok()? < needed {
+            return None;
         }
         let mut confirmed = self.confirmed.all();
         if confirmed.len() >= KEPT_MAX {
             confirmed.clear();
         }
-        confirmed.insert(target.clone(), (primary.epoch, asked));
-        true
+        confirmed.insert(target.clone(), Confirmation { epoch: primary.epoch, asked });
+        Some(own.clone())
     }
 
-    /// Whether a node responds and knows no later epoch. One without a fence knows none.
-    async fn accepts(&self, target: &Target, primary: &Primary, node: &NodeHandle<NodeChannel>) -> bool {
-        let Some(mut call) = self.own_call(METHOD, target) else { return false };
-        let sent = self.send(&mut call, node, Route { primary, is_source: false, write: None }).await;
-        let Ok(mut response) = sent else { return false };
-        response.finish().await.is_ok()
-            && matches!(response.trailers().map(response::code), Some(Code::Ok | Code::Unimplemented))
+    /// `None` if the node does not respond, or its fence knows a later epoch. A node without a fence accepts every epoch.
+    async fn accepts(&self, target: &Target, primary: &Primary, node: &NodeHandle<NodeChannel>) -> Option<()> {
+        let route = Route { primary, is_source: false, write: None };
+        let mut response = self.send(&mut self.own_call(ANNOUNCE, target)?, node, route).await.ok()?;
+        response.finish().await.ok()?;
+        matches!(response::code(response.trailers()?), Code::Ok | Code::Unimplemented).then_some(())
     }
 }

@@ -6,8 +6,8 @@
 use super::{
     acknowledge::{Attempt, Uncounted},
     call::Call,
+    decision::Failure,
     response,
-    retry::Failure,
     service::Calls,
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};

@@ -10,7 +10,7 @@ use super::{
     nodes::Nodes,
     options::RouterOptions,
     read::Read,
-    read_quorum::ConfirmedEpochs,
+    read_quorum::Confirmations,
     reconcile::Reconciler,
     record::Record,
     refusal,
@@ -55,7 +55,7 @@ pub(super) struct Shared {
     /// Where the database is changed. It ends after the router's threads.
     pub(super) background: Background,
     pub(super) creations: Arc<Creations>,
-    pub(super) confirmed: Arc<ConfirmedEpochs>,
+    pub(super) confirmed: Arc<Confirmations>,
     pub(super) failing: Arc<FailingPrimaries>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) waiting: Arc<Waiting>,
@@ -140,7 +140,7 @@ impl Calls {
         head.headers.insert(PATH_KEY, encoded(path.as_str()));
         let id = head.headers.entry(REQUEST_ID_KEY).or_insert_with(|| self.next_id()).clone();
         head.headers.entry(CORRELATION_ID_KEY).or_insert(id);
-        let is_idempotent = kind == Traffic::Read || self.options.is_repeatable(head.uri.path());
+        let is_idempotent = kind == Traffic::Read || self.options.is_idempotent(head.uri.path());
         let retries = Retries::new(self.options.hold);
         let call = Call { head, body, target, path, deadline, record, is_idempotent, retries };
         match kind {

@@ -3,13 +3,13 @@
 use super::{
     Phase,
     acknowledge::Attempt,
-    call::{BACKOFF_MAX, Call, Failed, Interruption, Wait},
+    call::{BACKOFF_MAX, Call, Failed, Interruption},
     create::Creator,
+    decision::{self, Conclusion, Ended, Failure, Wait},
     failing,
     metadata::{APPLIED_KEY, Route},
     refusal,
     response::{self, Ending, Next, Response},
-    retry::Failure,
     service::Calls,
 };
 use futures_util::future::BoxFuture;
@@ -26,10 +26,6 @@ use quorate::{
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
-
-/// Codes with which a service may have failed in the middle of a change.
-const UNCONTROLLED: [Code; 6] =
-    [Code::Unknown, Code::Internal, Code::DataLoss, Code::Unavailable, Code::Cancelled, Code::DeadlineExceeded];
 
 /// A write in progress. If it is dropped while some replicas may have it unacknowledged, its repository is reconciled.
 pub(super) struct Write {
@@ -102,8 +98,7 @@ impl Write {
             };
             self.was_applied |= failed.failure == Failure::Lost;
             if let Some(Attempt { primary, .. }) = self.attempt.take() {
-                let known = refusal::known_epoch(&failed.status).filter(|known| Some(*known) > primary.epoch);
-                failed.wait = known.map_or(Wait::later_than(primary.epoch), Wait::Epoch);
+                failed.wait = Wait::after_write(primary.epoch, refusal::known_epoch(&failed.status));
             }
             self.calls.before_retry(&mut self.call, failed, self.was_applied).await?;
         }
@@ -159,19 +154,26 @@ impl Write {
     /// The status for the client after the node's last frame. `Ok`: the node's own.
     async fn conclude(&mut self, trailers: &HeaderMap, headers: &HeaderMap) -> Result<(), Status> {
         let code = response::code(trailers);
-        if code == Code::Ok {
-            return if self.is_acknowledged { Ok(()) } else { self.acknowledge(trailers, headers).await };
-        }
-        let (status, is_delivered) = (response::status(trailers), self.call.body.withdraw());
-        let failure = self.attempt.as_ref().and_then(|attempt| fence_failure(&status, &attempt.primary));
-        self.count_against_primary(&status);
-        self.was_applied |= failure == Some(Failure::Lost)
-            || trailers.contains_key(APPLIED_KEY)
-            || (failure.is_none() && is_delivered && UNCONTROLLED.contains(&code));
-        match failure {
-            None => Ok(()),
-            Some(_) if self.was_applied => Err(refusal::outcome_unknown(status)),
-            Some(_) => Err(refusal::no_node(&status)),
+        let error = (code != Code::Ok).then(|| response::status(trailers));
+        let fence = error
+            .as_ref()
+            .zip(self.attempt.as_ref())
+            .and_then(|(status, attempt)| fence_failure(status, &attempt.primary));
+        let was_applied = self.was_applied || trailers.contains_key(APPLIED_KEY);
+        let is_delivered = error.is_some() && self.call.body.withdraw();
+        error.iter().for_each(|status| self.count_against_primary(status));
+        match decision::conclude(Ended { code, fence, was_applied, is_delivered }) {
+            Conclusion::Acknowledge if self.is_acknowledged => Ok(()),
+            Conclusion::Acknowledge => self.acknowledge(trailers, headers).await,
+            Conclusion::PassOn { may_be_applied } => {
+                self.was_applied = may_be_applied;
+                Ok(())
+            }
+            Conclusion::NoNode => Err(refusal::no_node(&response::status(trailers))),
+            Conclusion::OutcomeUnknown => {
+                self.was_applied = true;
+                Err(refusal::outcome_unknown(response::status(trailers)))
+            }
         }
     }
 }

@@ -221,7 +221,9 @@ mod tests {
     fn every_guard_names_a_test_that_exists() {
         let root = crate::root().unwrap();
         let mut text = String::new();
-        ["src", "tests", "server", "examples"].iter().for_each(|folder| sources(&root.join(folder), &mut text));
+        ["src", "tests", "router", "server", "examples"]
+            .iter()
+            .for_each(|folder| sources(&root.join(folder), &mut text));
         let exists = |guard: &Guard| {
             let last = guard.test.last().filter(|last| !last.starts_with('-')).cloned().unwrap_or_default();
             last.split("::").all(|word| text.contains(word))

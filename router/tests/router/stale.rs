@@ -24,8 +24,7 @@ async fn without_database(stale_reads: bool) -> (World<ScriptedNode>, RawClient)
     (world, client)
 }
 
-async fn loses_database<N>(world: &World<N>, read: &str) -> RawClient {
-    let client = RawClient::to(world).await;
+async fn until_cached<N>(world: &World<N>, client: &RawClient, read: &str) {
     let is_cached = async || {
         let (write, read) = (client.call("Put", &[], b"").await.status, client.call(read, &[], b"").await.status);
         let is_confirmed =
@@ -33,6 +32,11 @@ async fn loses_database<N>(world: &World<N>, read: &str) -> RawClient {
         is_confirmed && world.supervisor.primary_now(&target("a")).is_some()
     };
     wait::until_async("the primary is cached", LIMIT, is_cached).await;
+}
+
+async fn loses_database<N>(world: &World<N>, read: &str) -> RawClient {
+    let client = RawClient::to(world).await;
+    until_cached(world, &client, read).await;
     world.store.fail(None, StoreErrorKind::Unreachable);
     let is_down = || world.supervisor.primary_now(&target("a")).is_some_and(|found| found.source == Source::Failsafe);
     wait::until("the database is known to be down", LIMIT, is_down).await;
@@ -104,6 +108,26 @@ async fn without_the_database_no_read_is_served_by_a_primary_that_the_other_repl
     assert_eq!(announce(&new, others, AnnounceOptions::default()).await.unwrap().reached.len(), 2);
     let is_refused = async || client.call("Export", &[], b"").await.reason() == reason(Code::Unavailable, "NO_NODE");
     wait::until_async("g1 serves no more reads", LIMIT, is_refused).await;
+    world.store.heal();
+    world.end().await;
+}
+
+#[actix::test]
+async fn without_the_database_and_the_primary_no_replica_serves_reads() {
+    let long_cache = |config: &mut quorate::Config| config.feed.ttl = config.feed.failsafe_ttl;
+    let short_hold = |options: &mut quorate_router::RouterOptions| options.hold = Duration::from_millis(300);
+    let world = World::configured(long_cache, short_hold, async |_| succeeds(b"")).await;
+    let client = RawClient::to(&world).await;
+    until_cached(&world, &client, "Get").await;
+    // As in a partition, no call fails, so the cache still names the primary.
+    world.store.delay(LIMIT * 2);
+    let is_stale = async || client.call("Get", &[], b"").await.status.metadata().contains_key("quorate-stale");
+    wait::until_async("the database is silent", LIMIT, is_stale).await;
+    world.nodes[0].kill();
+    let reached = async || world.supervisor.synced_nodes(&target("a")).await.map_or(0, |nodes| nodes.len());
+    wait::until_async("g1 is out of reach", LIMIT, async || reached().await < 3).await;
+    assert_eq!(client.call("Find", &[], b"").await.reason(), reason(Code::Unavailable, "NO_NODE"));
+    assert_eq!(world.seen("Find"), []);
     world.store.heal();
     world.end().await;
 }
