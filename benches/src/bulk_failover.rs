@@ -11,7 +11,6 @@ use crate::{
 use actix::Arbiter;
 use quorate::{
     Config, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{
         election::{Primary, Target},
         health::{
@@ -22,7 +21,7 @@ use quorate::{
         ids::{RelativePath, VirtualStorage},
         settings::Profile,
     },
-    testing::probe::ScriptedTransport,
+    testing::{cluster, probe::ScriptedTransport},
 };
 use serde::Serialize;
 use std::{
@@ -245,13 +244,7 @@ async fn supervisor(
     config.name = Some(format!("s{number}").parse()?);
     config.failover.settle_batch = order.batch;
     config.failover.settle_pause = order.pause;
-    let configured = |index| -> Result<NodeConfig> {
-        let storage = node(index)?.storage;
-        Ok(NodeConfig::new(storage.clone(), format!("tcp://{storage}:1")))
-    };
-    let nodes = (0..REPLICAS).map(configured).collect::<Result<_>>()?;
-    config.virtual_storages =
-        vec![VirtualStorageConfig { nodes, ..VirtualStorageConfig::new(VirtualStorage::new("v")?) }];
+    config.virtual_storages = cluster::scripted((1..=REPLICAS).map(|number| format!("g{number}")));
     let ports = Ports::new(Arc::new(postgres_at(ground.url()).await?), transport.clone());
     let (answer, started) = oneshot::channel();
     arbiter.spawn(async move {

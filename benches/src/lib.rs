@@ -9,6 +9,7 @@ pub mod database;
 pub mod false_alarms;
 pub mod fleet;
 pub mod primaries;
+pub mod process;
 pub mod proxy;
 pub mod replica_reads;
 pub mod replication;

@@ -11,7 +11,6 @@ use crate::{
 use actix::Arbiter;
 use quorate::{
     Config, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     replication::{Replication, ReplicationOptions, TransferError},
     rules::{
         cache::lookup::Freshness,
@@ -20,10 +19,10 @@ use quorate::{
             Verdict,
             evidence::{Evidence, Hard},
         },
-        ids::{RepositoryId, VirtualStorage},
+        ids::RepositoryId,
         settings::Profile,
     },
-    testing::probe::ScriptedTransport,
+    testing::{cluster, probe::ScriptedTransport},
 };
 use std::{
     sync::Arc,
@@ -136,13 +135,7 @@ async fn supervisor(
 ) -> Result<Supervisor<u64>> {
     let mut config = Config::new(Profile::Default, "");
     config.name = Some("s1".parse()?);
-    let configured = |index| -> Result<NodeConfig> {
-        let storage = node(index)?.storage;
-        Ok(NodeConfig::new(storage.clone(), format!("tcp://{storage}:1")))
-    };
-    let nodes = (0..REPLICAS).map(configured).collect::<Result<_>>()?;
-    config.virtual_storages =
-        vec![VirtualStorageConfig { nodes, ..VirtualStorageConfig::new(VirtualStorage::new("v")?) }];
+    config.virtual_storages = cluster::scripted((1..=REPLICAS).map(|number| format!("g{number}")));
     let ports = Ports::new(ground.store(), transport.clone());
     let (answer, started) = oneshot::channel();
     arbiter.spawn(async move {

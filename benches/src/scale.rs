@@ -10,13 +10,12 @@ use crate::{
 };
 use quorate::{
     Config, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{
         election::Target,
         ids::{NodeId, RelativePath, RepositoryId, VirtualStorage},
         settings::Profile,
     },
-    testing::probe::ScriptedTransport,
+    testing::{cluster, probe::ScriptedTransport},
 };
 use serde::Serialize;
 use std::{collections::BTreeSet, time::Duration};
@@ -150,12 +149,6 @@ async fn supervisor(scene: &Elections) -> Result<Supervisor<u64>> {
     let mut config = Config::new(Profile::Default, "");
     config.name = Some("bench".parse()?);
     config.start_timeout = TIME_LIMIT;
-    let configured = |index| -> Result<NodeConfig> {
-        let storage = node(index)?.storage;
-        Ok(NodeConfig::new(storage.clone(), format!("tcp://{storage}:1")))
-    };
-    let nodes = (0..NODES).map(configured).collect::<Result<_>>()?;
-    config.virtual_storages =
-        vec![VirtualStorageConfig { nodes, ..VirtualStorageConfig::new(VirtualStorage::new("v")?) }];
+    config.virtual_storages = cluster::scripted((1..=NODES).map(|number| format!("g{number}")));
     Ok(Supervisor::assemble(config, Ports::new(scene.store.clone(), ScriptedTransport::default())).await?)
 }

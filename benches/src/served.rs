@@ -91,7 +91,7 @@ impl Served {
     /// # Errors
     /// If the program has ended.
     pub async fn client(&self) -> Result<Client> {
-        Ok(Client(BufStream::new(UnixStream::connect(&self.socket).await?)))
+        Client::connect(&self.socket).await
     }
 
     /// Runs a command of the program with this input, and returns its output.
@@ -142,14 +142,25 @@ pub fn configuration(name: &str, database: &str, nodes: &[Node]) -> String {
 pub struct Client(BufStream<UnixStream>);
 
 impl Client {
+    /// Connects to a supervisor's socket.
+    pub async fn connect(socket: &Path) -> Result<Client> {
+        Ok(Client(BufStream::new(UnixStream::connect(socket).await?)))
+    }
+
     /// Returns the status and the body of an answer.
     ///
     /// # Errors
     /// If the connection breaks, or the answer has no length.
     pub async fn ask(&mut self, method: &str, path: &str, body: &str) -> Result<(u16, Vec<u8>)> {
+        self.ask_with_key(method, path, body, "").await
+    }
+
+    /// The same with an idempotency key.
+    pub async fn ask_with_key(&mut self, method: &str, path: &str, body: &str, key: &str) -> Result<(u16, Vec<u8>)> {
         let length = body.len();
         let request = format!(
-            "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+            "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nidempotency-key: {key}\r\n\
+             content-length: {length}\r\n\r\n{body}"
         );
         self.0.write_all(request.as_bytes()).await?;
         self.0.flush().await?;

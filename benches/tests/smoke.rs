@@ -143,19 +143,14 @@ fn false_alarms_are_found_where_one_miss_is_enough() {
 /// The benchmark with real processes runs its faults and loses no write.
 #[test]
 fn the_failover_harness_plays() {
-    let folder = tempfile::tempdir().unwrap();
-    let words =
-        "--trials 1 --profiles lan --databases sqlite --repositories 30 --faults kill,not-serving,stop,supervisor";
-    let played = std::process::Command::new(env!("CARGO_BIN_EXE_failover"))
-        .args(words.split(' '))
-        .args(["--out".as_ref(), folder.path().as_os_str()])
-        .output()
-        .unwrap();
+    let benchmark = std::path::Path::new(env!("CARGO_BIN_EXE_failover"));
+    let program = benchmark.with_file_name("quorate");
+    assert!(program.exists(), "{} is missing: test with --workspace", program.display());
+    let words = "--trials 1 --sqlite --repositories 30 --faults kill,switchover,router".split(' ');
+    let played = std::process::Command::new(benchmark).arg(program).args(words).output().unwrap();
     let output = String::from_utf8_lossy(&played.stdout);
     assert!(played.status.success(), "{output}\n{}", String::from_utf8_lossy(&played.stderr));
-    for fault in ["kill", "not-serving", "stop", "supervisor"] {
-        assert!(output.contains(&format!("| lan | {fault} | 1 |")), "{output}");
+    for expected in ["| Kill | ", "| Switchover | ", "| Router | - | ", "none is lost"] {
+        assert!(output.contains(expected), "{output}");
     }
-    let plot = std::fs::read_to_string(folder.path().join("failover.svg")).unwrap();
-    assert_eq!(plot.matches("<circle").count(), 3, "one dot for each failover");
 }

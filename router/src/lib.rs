@@ -22,6 +22,7 @@
 //! |---|---|
 //! | `service` | takes a call, and refuses what clients must not reach |
 //! | `options`, `target`, `field`, `metadata` | which calls write, which repository a call is for, and what nodes are told |
+//! | `keys` | the table `[router]` of the configuration file |
 //! | `read`, `write` | the way of each kind of call |
 //! | `call` | one attempt, and the wait before the next |
 //! | `decision` | whether to retry, wait, acknowledge or fail: pure functions |
@@ -50,6 +51,8 @@ mod create;
 mod decision;
 mod failing;
 mod field;
+#[doc(hidden)] // For the daemon.
+pub mod keys;
 mod local;
 mod metadata;
 mod nodes;

@@ -23,7 +23,7 @@
 //! |---|---|
 //! | [`model`] | the answers, shared with the command line |
 //! | [`operations`] | what operators change: checked, carried out once, and recorded |
-//! | [`Router`] | passes gRPC calls of clients on to the right nodes |
+//! | [`Router`] | the router, from the crate `quorate-router` |
 //! | `api` | routes: requests in, answers out |
 //! | `observer` | reads the cluster's state, at most once a second for all clients together |
 //! | `overview`, `words` | turn that state into answers and sentences, without any input or output |

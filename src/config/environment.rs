@@ -10,6 +10,7 @@
 use super::{
     Problem,
     key::{Key, Slot},
+    sections::Section,
     table::{CLUSTER, FILE, NODE},
 };
 use std::collections::BTreeMap;
@@ -31,9 +32,13 @@ fn value_type<T>(keys: &[Key<T>], path: &str) -> Option<ValueType> {
     Some(match key.slot {
         Slot::Flag(_) => ValueType::Flag,
         Slot::Number(..) | Slot::MaybeNumber(..) => ValueType::Number,
-        Slot::Text(_) | Slot::Secret(_) | Slot::File(_) | Slot::Time(..) | Slot::MaybeTime(..) | Slot::Choice(..) => {
-            ValueType::Text
-        }
+        Slot::Text(_)
+        | Slot::Secret(_)
+        | Slot::File(_)
+        | Slot::Time(..)
+        | Slot::MaybeTime(..)
+        | Slot::Choice(..)
+        | Slot::Other(..) => ValueType::Text,
     })
 }
 
@@ -93,6 +98,10 @@ fn is_service_link(variable: &str, text: &str) -> bool {
 pub(super) struct Origins(BTreeMap<String, String>);
 
 impl Origins {
+    pub(super) fn extend(&mut self, more: Origins) {
+        self.0.extend(more.0);
+    }
+
     /// Appends to each problem the variables that set the keys it mentions, or else the key's place in the file.
     pub(super) fn annotate(&self, problems: &mut [Problem], place: impl Fn(&str) -> Option<String>) {
         for problem in problems.iter_mut().filter(|problem| !problem.key.starts_with(PREFIX)) {
@@ -119,11 +128,36 @@ pub(super) fn overlay(
     variables: impl IntoIterator<Item = (String, String)>,
     problems: &mut Vec<Problem>,
 ) -> Origins {
+    let ours = variables.into_iter().filter(|(variable, _)| variable.starts_with(PREFIX) && !is_programs(variable));
+    apply(table, ours, key_of, problems)
+}
+
+/// Writes the variables of one section into its table.
+pub(super) fn overlay_section<T>(
+    table: &mut Table,
+    variables: &[(String, String)],
+    Section { name, keys }: &Section<T>,
+    problems: &mut Vec<Problem>,
+) -> Origins {
+    let prefix = format!("{PREFIX}{}__", name.to_ascii_uppercase());
+    let key_of = |variable: &str| {
+        let key = variable.strip_prefix(&prefix)?.to_ascii_lowercase();
+        value_type(keys, &key).map(|value_type| (vec![(*name).to_owned(), key], value_type))
+    };
+    let is_set = |(variable, text): &&(String, String)| variable.starts_with(&prefix) && !text.trim().is_empty();
+    apply(table, variables.iter().filter(is_set).cloned(), key_of, problems)
+}
+
+fn apply(
+    table: &mut Table,
+    variables: impl Iterator<Item = (String, String)>,
+    key_of: impl Fn(&str) -> Option<(Vec<String>, ValueType)>,
+    problems: &mut Vec<Problem>,
+) -> Origins {
     // Sorted by path, so that entry 3 of an array comes after entry 2.
     let mut settings: Vec<(Vec<String>, String, Value)> = Vec::new();
     let mut service_links = Vec::new();
-    let ours = |(variable, _): &(String, String)| variable.starts_with(PREFIX) && !is_programs(variable);
-    for (variable, text) in variables.into_iter().filter(ours) {
+    for (variable, text) in variables {
         if is_service_link(&variable, &text) {
             service_links.push(variable);
             continue;

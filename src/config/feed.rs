@@ -14,7 +14,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
     FileKey::new(
         "feed.ttl",
         Time(|draft| &mut draft.config.feed.ttl, 10, HOUR),
-        "Cached answers are served for at most this long after the last successful check or poll of the change feed.",
+        "Cached lookups are served for at most this long after the last successful check or poll of the change feed.",
     ),
     FileKey::new(
         "feed.check",
@@ -25,7 +25,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
         "feed.poll",
         Time(|draft| &mut draft.config.feed.poll, 1, HOUR),
         "Polling interval while change notifications are unavailable (behind a pooler, or until the notification \
-         connection is back). Cached answers can be stale by up to this long. Must be less than half of `ttl`.",
+         connection is back). Cached lookups can be stale by up to this long. Must be less than half of `ttl`.",
     ),
     FileKey::new(
         "feed.listen",

@@ -4,7 +4,7 @@ use super::{
     Config, NodeConfig, Problem, VirtualStorageConfig,
     environment::{self, Origins},
     error,
-    key::Key,
+    key::{Key, Slot},
     praefect,
     table::{CLUSTER, ClusterDraft, Draft, FILE, NODE, NodeDraft},
 };
@@ -22,7 +22,7 @@ pub(super) fn read(
     variables: impl IntoIterator<Item = (String, String)>,
     problems: &mut Vec<Problem>,
 ) -> (Config, Origins) {
-    // Settings of the program `quorate`, which reads them itself.
+    // The daemon's sections. It has taken them already, and applications may use these names for their own.
     for name in ["server", "router", "copier"] {
         if table.get(name).is_some_and(Value::is_table) {
             table.remove(name);
@@ -119,10 +119,10 @@ fn join_path(path: &str, key: &str) -> String {
 }
 
 /// One table of an array, with its path.
-type Row = (String, Table);
+pub(super) type Row = (String, Table);
 
 /// Takes an array of tables out of `table`.
-fn take_tables(table: &mut Table, key: &str, above: &str, problems: &mut Vec<Problem>) -> Vec<Row> {
+pub(super) fn take_tables(table: &mut Table, key: &str, above: &str, problems: &mut Vec<Problem>) -> Vec<Row> {
     let path = join_path(above, key);
     match table.remove(key) {
         None => Vec::new(),
@@ -152,13 +152,20 @@ fn take_tables(table: &mut Table, key: &str, above: &str, problems: &mut Vec<Pro
 }
 
 /// The keys allowed in a table, and the name of the array of tables allowed in it (empty: none).
-type AllowedKeys<T> = (&'static [Key<T>], &'static str);
+pub(super) type AllowedKeys<T> = (&'static [Key<T>], &'static str);
 
 /// Moves the values of all known keys from a table into `into`. What is left is reported as unknown.
-fn fill<T: 'static>(into: &mut T, mut table: Table, above: &str, allowed: AllowedKeys<T>, problems: &mut Vec<Problem>) {
+pub(super) fn fill<T: 'static>(
+    into: &mut T,
+    mut table: Table,
+    above: &str,
+    allowed: AllowedKeys<T>,
+    problems: &mut Vec<Problem>,
+) {
     for key in allowed.0 {
         // Templates write `""` for a key without a value.
-        let Some(value) = take(&mut table, key.path).filter(|value| value.as_str() != Some("")) else { continue };
+        let is_set = |value: &Value| value.as_str() != Some("") || matches!(key.slot, Slot::Other(..));
+        let Some(value) = take(&mut table, key.path).filter(is_set) else { continue };
         let what = key.slot.take(into, value).err().or_else(|| key.slot.problem(into));
         problems.extend(what.map(|what| Problem::new(join_path(above, key.path), what)));
     }

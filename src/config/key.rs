@@ -8,7 +8,7 @@ use std::{path::PathBuf, time::Duration};
 use toml::Value;
 
 /// One key of the file (`T` = `Draft`), of a virtual storage, or of a node.
-pub(super) struct Key<T> {
+pub struct Key<T> {
     /// Dotted TOML path, relative to `T`.
     pub(super) path: &'static str,
     /// The value's type and the field it sets.
@@ -24,15 +24,17 @@ pub(super) struct Key<T> {
 }
 
 /// Accessor of the field that a key sets.
-pub(super) type Field<T, V> = fn(&mut T) -> &mut V;
+pub type Field<T, V> = fn(&mut T) -> &mut V;
 
 /// The type of a key's value, with the accessor of its field.
-pub(super) enum Slot<T> {
+pub enum Slot<T> {
     /// Text, not empty.
     Text(Field<T, Option<String>>),
     /// Text that is never shown.
     Secret(Field<T, Option<Secret>>),
+    /// A path.
     File(Field<T, Option<PathBuf>>),
+    /// `true` or `false`.
     Flag(Field<T, bool>),
     /// Whole number within a range.
     Number(Field<T, u32>, u32, u32),
@@ -44,6 +46,8 @@ pub(super) enum Slot<T> {
     MaybeTime(Field<T, Option<Duration>>, u64, u64),
     /// One of several names. The accessors use the name's index.
     Choice(&'static [&'static str], fn(&mut T, usize), fn(&T) -> usize),
+    /// Any other type: what is allowed, a function that stores an allowed value, and one that shows the current value.
+    Other(&'static str, fn(&mut T, &Value) -> Option<()>, fn(&T) -> String),
 }
 
 impl<T> Clone for Key<T> {
@@ -88,11 +92,13 @@ pub(super) const fn concat<const N: usize>(lists: &[&[Key<Draft>]]) -> [Key<Draf
 }
 
 impl<T> Key<T> {
-    pub(super) const fn new(path: &'static str, slot: Slot<T>, description: &'static str) -> Self {
+    /// A key that only a restart changes.
+    pub const fn new(path: &'static str, slot: Slot<T>, description: &'static str) -> Self {
         Self { path, slot, live: false, used_by_praefect: true, default: None, description }
     }
     /// Marks a key that a reload may change.
-    pub(super) const fn live(mut self) -> Self {
+    #[must_use]
+    pub const fn live(mut self) -> Self {
         self.live = true;
         self
     }
@@ -102,7 +108,8 @@ impl<T> Key<T> {
         self
     }
     /// Sets the text of the page's column `default`.
-    pub(super) const fn default_text(mut self, default: &'static str) -> Self {
+    #[must_use]
+    pub const fn default_text(mut self, default: &'static str) -> Self {
         self.default = Some(default);
         self
     }
@@ -136,6 +143,7 @@ impl<T> Slot<T> {
                 let index = names.iter().position(|name| name == text).ok_or_else(|| refused(&value))?;
                 set(into, index);
             }
+            (Slot::Other(_, set, _), value) => set(into, value).ok_or_else(|| refused(value))?,
             (_, value) => return Err(refused(value)),
         }
         Ok(())
@@ -151,7 +159,9 @@ impl<T> Slot<T> {
             Slot::MaybeNumber(field, from, to) => field(of).is_none_or(|number| (*from..=*to).contains(&number)),
             Slot::Time(field, from, to) => between(field(of), from, to),
             Slot::MaybeTime(field, from, to) => field(of).is_none_or(|time| between(&time, from, to)),
-            Slot::Text(_) | Slot::Secret(_) | Slot::File(_) | Slot::Flag(_) | Slot::Choice(..) => true,
+            Slot::Text(_) | Slot::Secret(_) | Slot::File(_) | Slot::Flag(_) | Slot::Choice(..) | Slot::Other(..) => {
+                true
+            }
         };
         (!within).then(|| format!("{} is not allowed: it must be {}", self.value(of), self.allowed()))
     }
@@ -168,6 +178,7 @@ impl<T> Slot<T> {
             Slot::Time(field, ..) => format!("{:?}", field(of)),
             Slot::MaybeTime(field, ..) => field(of).map(|time| format!("{time:?}")).unwrap_or_default(),
             Slot::Choice(names, _, get) => names.get(get(of)).map(|name| (*name).to_owned()).unwrap_or_default(),
+            Slot::Other(_, _, show) => show(of),
         }
     }
 
@@ -191,6 +202,7 @@ impl<T> Slot<T> {
             Slot::Number(..) | Slot::MaybeNumber(..) => "number",
             Slot::Time(..) | Slot::MaybeTime(..) => "duration",
             Slot::Choice(..) => "choice",
+            Slot::Other(allowed, ..) => allowed,
         }
     }
 
@@ -199,7 +211,7 @@ impl<T> Slot<T> {
         match self {
             Slot::Text(_) | Slot::Secret(_) => "text in quotes".to_owned(),
             Slot::File(_) => "a path in quotes".to_owned(),
-            Slot::Flag(_) => "true or false".to_owned(),
+            Slot::Flag(_) | Slot::Other(..) => self.kind().to_owned(),
             Slot::Number(_, from, to) | Slot::MaybeNumber(_, from, to) => format!("a whole number from {from} to {to}"),
             Slot::Time(_, from, to) | Slot::MaybeTime(_, from, to) => {
                 let time = |millis| humantime::format_duration(Duration::from_millis(millis));

@@ -6,7 +6,7 @@
 //! application that has a file of its own can make [`Config`] a table of it: it implements `serde::Deserialize`.
 //!
 //! One table (`table`) lists all keys with type, range, default and description. The parser, the environment variables,
-//! the checks, [`Supervisor::reload`](crate::Supervisor::reload) and the page `docs/configuration.md` all use it.
+//! the checks, [`Supervisor::reload`](crate::Supervisor::reload) and the page `docs/reference/configuration.md` all use it.
 
 mod consensus;
 mod database;
@@ -24,6 +24,8 @@ mod praefect;
 mod relations;
 mod reload;
 mod secret;
+#[doc(hidden)] // For the router and the daemon.
+pub mod sections;
 mod table;
 mod text;
 
@@ -119,8 +121,8 @@ pub struct HealthConfig {
     pub keepalive: Duration,
     /// How long an HTTP/2 PING or TCP keepalive probe may be unanswered before the connection is closed. Default 20 s.
     pub keepalive_timeout: Duration,
-    /// Maximum pause between two attempts to connect to an unreachable node. Default 1 s, as in Praefect. Calls of real
-    /// traffic fail immediately during the pause; probes ignore it.
+    /// Maximum backoff between two attempts to connect to an unreachable node. Default 1 s, as in Praefect. Calls of real
+    /// traffic fail immediately during the backoff; probes ignore it.
     pub reconnect_pause_max: Duration,
     /// How long the result of a DNS query for a `dns:` address is used. Default 30 s.
     pub dns_refresh: Duration,
@@ -135,12 +137,12 @@ pub struct HealthConfig {
 }
 
 /// Minimum time between two probes of one supervisor, averaged over all nodes. A gRPC probe takes 100 to 150 µs of
-/// processor time, so this leaves about half a processor to the application.
+/// CPU time, so this leaves about half a core to the application.
 const PROBE_SPACING: Duration = Duration::from_micros(250);
 
 impl HealthConfig {
     /// Returns the configuration for this number of nodes: `interval` is raised so that there are at most 4,000 probes
-    /// per second, which take about half a processor. This changes the default interval with more than 3,000 nodes, and
+    /// per second, which take about half a core. This changes the default interval with more than 3,000 nodes, and
     /// that of profile `lan` with more than 400.
     #[must_use]
     pub fn for_nodes(&self, nodes: usize) -> Self {
@@ -217,13 +219,13 @@ impl ElectionStrategy {
 /// How changes in the database are detected, and what is cached.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FeedConfig {
-    /// Cached answers are served for at most this long after the last successful check or poll of the change feed.
+    /// Cached lookups are served for at most this long after the last successful check or poll of the change feed.
     /// Default 2 s.
     pub ttl: Duration,
     /// Interval between liveness checks of the notification connection. Default 500 ms; must be below half of `ttl`.
     pub check: Duration,
     /// Polling interval while change notifications are unavailable (behind a pooler, or until the notification
-    /// connection is back). Cached answers can be stale by this long. Default 100 ms; must be below half of `ttl`.
+    /// connection is back). Cached lookups can be stale by this long. Default 100 ms; must be below half of `ttl`.
     pub poll: Duration,
     /// Whether to use PostgreSQL's LISTEN/NOTIFY. Default: yes. Behind a pooler in transaction mode, without
     /// `database.session_pooled`, no notification arrives: changes are then polled, also if this is still true.
@@ -345,6 +347,16 @@ impl Config {
     /// The file is TOML in UTF-8, with or without a byte order mark, and with line ends of Unix or Windows.
     pub fn load(path: impl AsRef<Path>) -> Result<Config, ConfigError> {
         load::load(path.as_ref(), std::env::vars_os())
+    }
+
+    /// Like [`Config::load`] with these variables. `read` reads the daemon's own sections of the file.
+    #[doc(hidden)]
+    pub fn load_with<T>(
+        path: &Path,
+        variables: impl IntoIterator<Item = (std::ffi::OsString, std::ffi::OsString)>,
+        read: impl FnOnce(&mut sections::Sections) -> T,
+    ) -> Result<(Config, T), ConfigError> {
+        load::load_with(path, variables, read)
     }
 
     /// Reads a configuration file's text. Reports all problems at once. Does not read the environment: see

@@ -10,7 +10,7 @@ use super::{
 const HEAD: &str = "\
 # Configuration
 
-<!-- Generated from src/config/table.rs: `WRITE_DOCS=1 cargo test --lib config` writes it. -->
+<!-- Generated from the tables of keys: `WRITE_DOCS=1 cargo test -p quorate-server --bin quorate settings` writes it. -->
 
 quorate reads a TOML file. `quorate.example.toml` contains every key. All problems of a file are reported at once: unknown
 keys, wrong types, values out of range and values that contradict each other. A key with the value `\"\"` counts as not set.
@@ -38,8 +38,9 @@ The file, and each certificate, key or password file that it names, may have at 
 - Durations are text: `\"250ms\"`, `\"5s\"`, `\"1m\"`.
 - `default`, `lan` and `praefect` are the defaults of the three profiles. `-`: the profile does not use the key and refuses
   any other value.
-- *live*: `Supervisor::reload` can change the key. Other changes need a restart; a reload that contains one is refused as a
-  whole.
+- *live*: a reload (SIGHUP, or `Supervisor::reload`) applies the key. Other changes need a restart. A reload that contains one is
+  refused as a whole, except in `[server]`, `[router]` and `[copier]`, where the change waits for the next start.
+- `[server]`, `[router]` and `[copier]` are read by `quorate serve` only. The table `[router]` starts a router, even if it is empty.
 - The first start of a cluster stores `profile` and `consensus.*` in the database. After that the database's values apply.
   `Supervisor::settings_update` changes `consensus.*`; a file that differs causes a warning in the log.
 ";
@@ -54,9 +55,15 @@ A variable with this prefix that matches no key is an error. Kubernetes and Dock
 named `quorate` (`QUORATE_SERVICE_HOST`, `QUORATE_PORT=tcp://…`): these are ignored, with one warning in the log.
 ";
 
-/// Returns the page `docs/configuration.md`: every key with its type, range, defaults and description.
+/// Returns the reference of the supervisor's keys, each with its type, range, defaults and description.
 #[must_use]
 pub fn reference() -> String {
+    reference_with("")
+}
+
+/// The same with further tables.
+#[must_use]
+pub fn reference_with(more: &str) -> String {
     let mut page = HEAD.to_owned();
     let of = |profile| Draft::of(Config::new(profile, ""));
     let mut defaults = PROFILES.map(of);
@@ -68,34 +75,34 @@ pub fn reference() -> String {
         }
     }
     for section in sections {
-        let title = if section.is_empty() { "## Top level".to_owned() } else { format!("## `[{section}]`") };
-        push_table_head(&mut page, &title);
-        for key in FILE.iter().filter(|key| key.path.rsplit_once('.').map_or("", |(above, _)| above) == section) {
-            push_row(&mut page, key, &mut defaults);
-        }
+        let title = if section.is_empty() { "Top level".to_owned() } else { format!("`[{section}]`") };
+        let keys = FILE.iter().filter(|key| key.path.rsplit_once('.').map_or("", |(above, _)| above) == section);
+        page.push_str(&table(&title, keys, &mut defaults));
     }
-    push_table_head(&mut page, "## `[[virtual_storage]]`");
-    for key in CLUSTER {
-        push_row(&mut page, key, &mut PROFILES.map(|_| ClusterDraft::default()));
-    }
-    push_table_head(&mut page, "## `[[virtual_storage.node]]`");
-    for key in NODE {
-        push_row(&mut page, key, &mut PROFILES.map(|_| NodeDraft::default()));
-    }
+    page.push_str(&table("`[[virtual_storage]]`", CLUSTER, &mut PROFILES.map(|_| ClusterDraft::default())));
+    page.push_str(&table("`[[virtual_storage.node]]`", NODE, &mut PROFILES.map(|_| NodeDraft::default())));
+    page.push_str(more);
     page.push_str(&format!("\n## Environment (`{PREFIX}…`)\n\n{ENVIRONMENT}"));
     page
 }
 
-fn push_table_head(page: &mut String, title: &str) {
-    page.push_str(&format!(
-        "\n{title}\n\n| key | kind | default | `lan` | `praefect` | live | meaning |\n|---|---|---|---|---|---|---|\n"
-    ));
+/// `defaults`: one value for each profile.
+pub(super) fn table<'a, T: 'a>(
+    title: &str,
+    keys: impl IntoIterator<Item = &'a Key<T>>,
+    defaults: &mut [T; 3],
+) -> String {
+    let mut table = format!(
+        "\n## {title}\n\n| key | kind | default | `lan` | `praefect` | live | meaning |\n|---|---|---|---|---|---|---|\n"
+    );
+    keys.into_iter().for_each(|key| push_row(&mut table, key, defaults));
+    table
 }
 
 fn push_row<T>(page: &mut String, key: &Key<T>, defaults: &mut [T; 3]) {
     let kind = match &key.slot {
         slot @ (Slot::Text(_) | Slot::Secret(_) | Slot::File(_) | Slot::Flag(_)) => slot.kind().to_owned(),
-        slot @ Slot::Choice(..) => slot.allowed().replace('"', "`"),
+        slot @ (Slot::Choice(..) | Slot::Other(..)) => slot.allowed().replace('"', "`"),
         slot @ (Slot::Number(..) | Slot::MaybeNumber(..) | Slot::Time(..) | Slot::MaybeTime(..)) => {
             let allowed = slot.allowed();
             let range = allowed.split_once("from ").map_or("", |(_, range)| range);

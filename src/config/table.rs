@@ -201,7 +201,7 @@ const GENERAL: &[Key<Draft>] = &[
         "health.interval",
         Time(|draft| &mut draft.config.health.interval, 1, HOUR),
         "Time between two probes of a node, with a jitter of about one eighth; in profile `praefect` the time between two \
-         rounds. At least 250 µs per node, to limit processor load. Lower it to detect failures sooner.",
+         rounds. At least 250 µs per node, to limit CPU load. Lower it to detect failures sooner.",
     )
     .live(),
     FileKey::new(
@@ -312,7 +312,7 @@ const GENERAL: &[Key<Draft>] = &[
     FileKey::new(
         "health.reconnect_pause_max",
         Time(|draft| &mut draft.config.health.reconnect_pause_max, 1, HOUR),
-        "Maximum pause between two attempts to connect to an unreachable node. Real traffic fails at once during the \
+        "Maximum backoff between two attempts to connect to an unreachable node. Real traffic fails at once during the \
          pause; probes ignore it.",
     ),
     FileKey::new(

@@ -2,6 +2,8 @@
 //!
 //! Requires the feature `testing`. A failed check panics with a sentence that describes it.
 
+#[doc(hidden)] // For quorate's own tests.
+pub mod cluster;
 pub mod histories;
 pub mod inbox;
 pub mod manager;

@@ -12,6 +12,7 @@ use quorate::{
     store::{NewRepository, RepositoryStore, memory::MemoryStore},
     telemetry::Meter,
     testing::{
+        cluster,
         probe::{ScriptedNode, ScriptedTransport},
         wait,
     },
@@ -81,11 +82,7 @@ impl World {
         config.settings = self.settings.clone();
         // Off by default; the tests of bulk failover switch it on.
         config.failover.settle_batch = 0;
-        let nodes =
-            self.nodes.iter().map(|node| quorate::config::NodeConfig::new(storage(node), format!("tcp://{node}:1")));
-        let mut cluster = quorate::config::VirtualStorageConfig::new(vs());
-        cluster.nodes = nodes.collect();
-        config.virtual_storages = vec![cluster];
+        config.virtual_storages = cluster::scripted(&self.nodes);
         config
     }
 

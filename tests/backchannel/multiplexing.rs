@@ -4,13 +4,12 @@ use crate::world::{LONG, Node, called_back, say};
 use futures_util::future::BoxFuture;
 use quorate::{
     Config, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{
         health::{evidence::Evidence, prober::Via},
         settings::Profile,
     },
     telemetry::Meter,
-    testing::wait,
+    testing::{cluster, wait},
     transport::{
         DialOptions, NodeAddress, Transport,
         grpc::{GrpcTransport, Resolver, ping},
@@ -22,9 +21,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 fn two_at(address: SocketAddr, folder: &tempfile::TempDir) -> Config {
     let mut config = Config::new(Profile::Lan, format!("sqlite:{}", folder.path().join("q.db").display()));
     config.name = Some("s1".parse().unwrap());
-    let node = |name: &str| NodeConfig::new(name.parse().unwrap(), format!("tcp://{address}"));
-    let nodes = vec![node("g1"), node("g2")];
-    config.virtual_storages = vec![VirtualStorageConfig { nodes, ..VirtualStorageConfig::new("v".parse().unwrap()) }];
+    config.virtual_storages = cluster::at(["g1", "g2"].map(|name| (name, format!("tcp://{address}"))));
     config
 }
 

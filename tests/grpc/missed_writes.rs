@@ -13,15 +13,10 @@ use quorate::{
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-struct Cluster {
-    nodes: [Node; 3],
-    store: Arc<MemoryStore>,
-    backup: Backup,
-    one: Supervisor,
-}
+type Written = JoinHandle<Result<Generation, Error>>;
 
 /// Acknowledges a write that `g3` missed, up to the database's answer to `held`.
-async fn acknowledged_until(held: StoreOp) -> (Cluster, JoinHandle<Result<Generation, Error>>) {
+async fn acknowledged_until(held: StoreOp) -> ([Node; 3], Arc<MemoryStore>, Backup, Supervisor, Written) {
     let (nodes, store) = (["g1", "g2", "g3"].map(Node::start), Arc::new(MemoryStore::default()));
     let one = start("s1", &nodes, store.clone()).await;
     create(&one, "r", Some("g1")).await;
@@ -31,13 +26,13 @@ async fn acknowledged_until(held: StoreOp) -> (Cluster, JoinHandle<Result<Genera
     let applied = ["g1", "g2"].map(|name| name.parse().unwrap()).into();
     let written = actix_rt::spawn(async move { on.acknowledge(&primary, &applied).await });
     wait::until("the answer is held", LIMIT, || store.held(held) == 1).await;
-    (Cluster { nodes, store, backup, one }, written)
+    (nodes, store, backup, one, written)
 }
 
 #[actix::test]
 async fn a_missed_write_is_recorded_although_the_primary_has_changed_since() {
     for held in [StoreOp::GenerationIncrement, StoreOp::ElectionFacts] {
-        let (Cluster { nodes, store, backup, one }, written) = acknowledged_until(held).await;
+        let (nodes, store, backup, one, written) = acknowledged_until(held).await;
         let two = start("s2", &nodes, Arc::new(store.beside())).await;
         let moved = two.switchover(&path("r"), &"g2".parse().unwrap(), None).await.unwrap();
         for node in &nodes {
@@ -57,18 +52,18 @@ async fn a_missed_write_is_recorded_although_the_primary_has_changed_since() {
 
 #[actix::test]
 async fn a_missed_write_is_no_success_if_the_database_fails_before_nodes_have_recorded_it() {
-    let (cluster, written) = acknowledged_until(StoreOp::GenerationIncrement).await;
-    cluster.store.fail(Some(StoreOp::ElectionFacts), StoreErrorKind::ConnectionLost);
-    cluster.store.release(StoreOp::GenerationIncrement);
+    let (_nodes, store, _, one, written) = acknowledged_until(StoreOp::GenerationIncrement).await;
+    store.fail(Some(StoreOp::ElectionFacts), StoreErrorKind::ConnectionLost);
+    store.release(StoreOp::GenerationIncrement);
     assert!(written.await.unwrap().unwrap_err().is_retryable());
-    cluster.one.stop().await;
+    one.stop().await;
 }
 
 #[actix::test]
 async fn a_missed_write_is_no_success_if_a_standby_without_it_answers_already() {
-    let (cluster, written) = acknowledged_until(StoreOp::GenerationIncrement).await;
-    cluster.store.restore(&cluster.backup);
-    cluster.store.release(StoreOp::GenerationIncrement);
+    let (_nodes, store, backup, one, written) = acknowledged_until(StoreOp::GenerationIncrement).await;
+    store.restore(&backup);
+    store.release(StoreOp::GenerationIncrement);
     assert!(written.await.unwrap().unwrap_err().is_retryable());
-    cluster.one.stop().await;
+    one.stop().await;
 }

@@ -2,7 +2,6 @@
 
 use quorate::{
     Config, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     fencing::{Claim, EpochGuard, FenceLayer, MemoryEpochStore},
     node::{CatchUpReply, CatchUpRequest, Node, NodeServer, NodeTransfer, RemoveReply, RemoveRequest},
     replication::{
@@ -15,7 +14,7 @@ use quorate::{
         settings::Profile,
     },
     store::{ChangeFeed, NewRepository, memory::MemoryStore},
-    testing::{storage_node::StorageNode, wait},
+    testing::{cluster, storage_node::StorageNode, wait},
     transport::{
         DialOptions, NodeAddress,
         grpc::{BytesCodec, GrpcTransport, NodeChannel, dial},
@@ -85,10 +84,7 @@ impl World {
         let store = Arc::new(MemoryStore::default());
         let mut config = Config::new(Profile::Lan, "sqlite:unused");
         config.name = Some("s1".parse().unwrap());
-        let mut cluster = VirtualStorageConfig::new("v".parse().unwrap());
-        let node = |(name, address): &(&str, String)| NodeConfig::new(name.parse().unwrap(), address.clone());
-        cluster.nodes = nodes.iter().map(node).collect();
-        config.virtual_storages = vec![cluster];
+        config.virtual_storages = cluster::at(nodes.iter().cloned());
         let transport = GrpcTransport::new(DialOptions::default()).unwrap();
         let supervisor = Supervisor::assemble(config, Ports::new(store.clone(), transport)).await.unwrap();
         let replicas = nodes.iter().map(|(name, _)| name.parse().unwrap()).collect();

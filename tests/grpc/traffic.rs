@@ -4,7 +4,7 @@ use crate::nodes::{Node, TIMEOUT, loopback, open};
 use hyper::body::{Body as HttpBody, Bytes, Frame};
 use quorate::{
     rules::health::{error_tracker::Traffic, evidence::Evidence, prober::Via},
-    testing::wait,
+    testing::{cluster, wait},
     transport::{
         DialOptions, NodeAddress, TrafficErrors, Transport,
         grpc::{GrpcTransport, NodeChannel, TrackErrors},
@@ -267,7 +267,6 @@ async fn a_custom_classifier_replaces_the_default() {
 async fn a_node_with_failing_writes_goes_down_and_returns_although_every_probe_succeeds() {
     use quorate::{
         Config, Supervisor,
-        config::{NodeConfig, VirtualStorageConfig},
         rules::{health::error_tracker::ErrorLimits, ids::NodeId, settings::Profile},
     };
     let place = tempfile::tempdir().unwrap();
@@ -278,9 +277,7 @@ async fn a_node_with_failing_writes_goes_down_and_returns_although_every_probe_s
     let (window, cool_down) = (Duration::from_secs(60), Duration::from_secs(1));
     config.health.errors = Some(ErrorLimits { window, reads: 100, writes: 3, cool_down });
     let node = NodeId::new("v".parse().unwrap(), "g1".parse().unwrap());
-    let nodes = vec![NodeConfig::new(node.storage.clone(), serve().await)];
-    config.virtual_storages =
-        vec![VirtualStorageConfig { nodes, ..VirtualStorageConfig::new(node.virtual_storage.clone()) }];
+    config.virtual_storages = cluster::at([("g1", serve().await)]);
     let classifier = Arc::new(|path: &str| path.contains("/Put").then_some(Traffic::Write));
     let one = Supervisor::start_with(config, quorate::telemetry::Meter::default(), |transport| {
         transport.with_classifier(classifier)

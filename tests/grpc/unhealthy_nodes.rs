@@ -3,7 +3,7 @@
 use crate::nodes::{TIMEOUT, check, open};
 use quorate::{
     Config, Supervisor,
-    config::{ElectionStrategy, NodeConfig, VirtualStorageConfig},
+    config::ElectionStrategy,
     rules::{
         health::{
             Verdict,
@@ -14,6 +14,7 @@ use quorate::{
         settings::Profile,
     },
     testing::{
+        cluster,
         storage_node::{Health, StorageNode},
         wait,
     },
@@ -80,10 +81,8 @@ async fn calls_to_a_frozen_node_end(strategy: ElectionStrategy) {
     let mut config = Config::new(Profile::Lan, format!("sqlite:{}", folder.path().join("q.db").display()));
     config.name = Some("s1".parse().unwrap());
     config.failover.election_strategy = strategy;
-    let nodes = storages.iter().enumerate();
-    let nodes = nodes.map(|(n, node)| NodeConfig::new(format!("g{n}").parse().unwrap(), node.address().to_string()));
-    let cluster = VirtualStorageConfig::new("v".parse().unwrap());
-    config.virtual_storages = vec![VirtualStorageConfig { nodes: nodes.collect(), ..cluster }];
+    config.virtual_storages =
+        cluster::at(storages.iter().enumerate().map(|(n, node)| (format!("g{n}"), node.address())));
     let supervisor = Supervisor::start(config).await.unwrap();
     let node = supervisor.node(&NodeId::new("v".parse().unwrap(), "g0".parse().unwrap())).unwrap();
     wait::until("the node is up", TIMEOUT, || node.is_healthy()).await;

@@ -144,7 +144,7 @@ proptest! {
         prop_assert_eq!(picked, election.equals.iter().cloned().collect::<BTreeSet<_>>());
     }
 
-    /// No candidate ranks higher than the elected one, in the order of docs/election.md.
+    /// No candidate ranks higher than the elected one, in the order of docs/concepts/elections.md.
     #[test]
     fn no_better_candidate_is_skipped(facts in facts(), settings in settings(), seed in any::<u64>()) {
         let Decision::Elect(election) = decided(&facts, &settings, seed) else { return Ok(()) };

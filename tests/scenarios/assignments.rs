@@ -3,7 +3,6 @@
 use crate::lab::{Kind, Lab, PROFILES, patient, storage};
 use quorate::{
     Config, Error, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{
         election::Target,
         epoch::Generation,
@@ -11,7 +10,7 @@ use quorate::{
         settings::{Profile, Settings},
     },
     store::{NewRepository, Outcome, Store, memory::MemoryStore},
-    testing::probe::ScriptedTransport,
+    testing::{cluster, probe::ScriptedTransport},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -61,10 +60,7 @@ impl World {
     async fn of(profile: Profile, store: Arc<dyn Store>) -> World {
         let mut config = Config::new(profile, "sqlite:unused");
         config.name = Some("s1".parse().unwrap());
-        let node = |name: &str| NodeConfig::new(storage(name), format!("tcp://{name}:1"));
-        let nodes = ["g1", "g2", "g3"].map(node).into();
-        config.virtual_storages =
-            vec![VirtualStorageConfig { nodes, ..VirtualStorageConfig::new(VirtualStorage::new("v").unwrap()) }];
+        config.virtual_storages = cluster::scripted(["g1", "g2", "g3"]);
         patient(&mut config);
         let ports = Ports::new(store.clone(), ScriptedTransport::default());
         World { store, supervisor: Supervisor::assemble(config, ports).await.unwrap() }

@@ -7,7 +7,6 @@
 use crate::lab::{Kind, LIMIT, Lab, PROFILES, node, on_both, patient, storage};
 use quorate::{
     Config, Error, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{
         election::Target,
         health::{
@@ -18,7 +17,7 @@ use quorate::{
         settings::{Profile, Settings},
     },
     store::{NewRepository, Outcome},
-    testing::{probe::ScriptedTransport, wait},
+    testing::{cluster, probe::ScriptedTransport, wait},
 };
 use std::{
     collections::BTreeSet,
@@ -86,8 +85,7 @@ async fn supervisor(lab: &Lab, profile: Profile, name: &str, up: &[&str]) -> Sup
     (config.start_timeout, config.request_timeout) = (LIMIT, LIMIT);
     patient(&mut config);
     let address = |name: &str| format!("tcp://{name}:1");
-    let nodes = NODES.iter().map(|name| NodeConfig::new(storage(name), address(name))).collect();
-    config.virtual_storages = vec![VirtualStorageConfig { nodes, ..VirtualStorageConfig::new(vs()) }];
+    config.virtual_storages = cluster::scripted(NODES);
     let transport = ScriptedTransport::default();
     for down in NODES.iter().filter(|name| !up.contains(name)) {
         transport.node(&address(down)).answers(Evidence::Hard(Hard::Refused));

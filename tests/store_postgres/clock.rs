@@ -7,13 +7,13 @@
 use super::*;
 use quorate::{
     Config, Error, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{
         cache::lookup::Freshness,
         health::{Verdict, evidence},
         time::Age,
     },
     testing::{
+        cluster,
         probe::{ScriptedNode, ScriptedTransport},
         wait,
     },
@@ -60,10 +60,7 @@ impl Story {
         let mut config = Config::new(Profile::Default, "sqlite:unused");
         config.name = Some(name.parse().unwrap());
         config.failover.settle_batch = 0;
-        let mut cluster = VirtualStorageConfig::new("v".parse().unwrap());
-        let node = |name: &str| NodeConfig::new(storage(name), format!("tcp://{name}:1"));
-        cluster.nodes = ["g1", "g2", "g3"].map(node).into();
-        config.virtual_storages = vec![cluster];
+        config.virtual_storages = cluster::scripted(["g1", "g2", "g3"]);
         let store = Arc::new(connect(&self.url).await);
         Supervisor::assemble(config, Ports::new(store, self.transport.clone())).await.unwrap()
     }

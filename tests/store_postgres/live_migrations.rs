@@ -173,7 +173,7 @@ async fn a_database_in_use_or_without_a_praefect_is_not_given_back() {
     own.create("r", Some("g1")).await;
 }
 
-/// quorate's role is a member of the Praefects' role, as docs/postgresql.md demands.
+/// quorate's role is a member of the Praefects' role, as docs/operations/database.md demands.
 #[tokio::test]
 async fn a_database_may_be_adopted_with_another_role_than_that_of_the_praefects() {
     let url = cluster().database(false).await;

@@ -2,11 +2,10 @@
 
 use crate::{
     processes::Helper,
-    support::{Database, create, node, path, repository, storage, v},
+    support::{Database, create, node, path, repository, v},
 };
 use quorate::{
     Config, Error, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{
         cache::lookup::Freshness,
         health::{
@@ -21,7 +20,7 @@ use quorate::{
         HealthStore, StoreErrorKind, Target,
         sqlite::{SqliteOptions, SqliteStore},
     },
-    testing::{probe::ScriptedTransport, wait},
+    testing::{cluster, probe::ScriptedTransport, wait},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -34,10 +33,7 @@ pub(crate) async fn supervisor(url: &str, name: &str, transport: &ScriptedTransp
     let mut config = Config::new(Profile::Default, url);
     config.name = Some(name.parse().unwrap());
     config.failover.settle_batch = 0;
-    let mut cluster = VirtualStorageConfig::new(v());
-    let node = |name: &str| NodeConfig::new(storage(name), format!("tcp://{name}:1"));
-    cluster.nodes = ["g1", "g2", "g3"].map(node).into();
-    config.virtual_storages = vec![cluster];
+    config.virtual_storages = cluster::scripted(["g1", "g2", "g3"]);
     let store = SqliteStore::open(url, SqliteOptions::default()).await.unwrap();
     let supervisor = Supervisor::assemble(config, Ports::new(Arc::new(store), transport.clone())).await.unwrap();
     verdict(&supervisor, "g1", Verdict::Healthy).await;
@@ -192,9 +188,7 @@ fn a_start_outside_of_an_actix_system_names_the_remedy() {
     let database = Database::new();
     let mut config = Config::new(Profile::Default, database.url());
     config.name = Some("s1".parse().unwrap());
-    let mut cluster = VirtualStorageConfig::new(v());
-    cluster.nodes = vec![NodeConfig::new(storage("g1"), "tcp://127.0.0.1:1")];
-    config.virtual_storages = vec![cluster];
+    config.virtual_storages = cluster::scripted(["g1"]);
     let tokio_main = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let error = tokio_main.block_on(Supervisor::start(config)).unwrap_err();
     assert!(error.to_string().contains("#[actix::main]"), "{error}");
@@ -208,9 +202,7 @@ async fn a_start_waits_for_a_locked_file_and_names_it_on_timeout() {
     let start = |limit| {
         let mut config = Config::new(Profile::Default, database.url());
         (config.name, config.start_timeout) = (Some("s1".parse().unwrap()), limit);
-        let mut cluster = VirtualStorageConfig::new(v());
-        cluster.nodes = vec![NodeConfig::new(storage("g1"), node.address().to_string())];
-        config.virtual_storages = vec![cluster];
+        config.virtual_storages = cluster::at([("g1", node.address())]);
         Supervisor::start(config)
     };
     let mut hand = database.hand();

@@ -2,7 +2,6 @@
 
 use quorate::{
     Config, Error, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     fencing::{Claim, EpochStore, FenceLayer, MemoryEpochStore, Observed},
     rules::{
         cache::lookup::{Freshness, Source},
@@ -13,7 +12,7 @@ use quorate::{
         settings::Profile,
     },
     store::{NewRepository, Store},
-    testing::{storage_node::StorageNode, wait},
+    testing::{cluster, storage_node::StorageNode, wait},
     transport::{
         DialOptions,
         grpc::{GrpcTransport, NodeChannel},
@@ -60,10 +59,7 @@ pub fn path(at: &str) -> Target {
 pub async fn start(name: &str, nodes: &[Node], store: Arc<dyn Store>) -> Supervisor<NodeChannel> {
     let mut config = Config::new(Profile::Lan, "sqlite:unused");
     config.name = Some(name.parse().unwrap());
-    let mut cluster = VirtualStorageConfig::new(vs());
-    cluster.nodes =
-        nodes.iter().map(|node| NodeConfig::new(node.storage.clone(), node.server.address().to_string())).collect();
-    config.virtual_storages = vec![cluster];
+    config.virtual_storages = cluster::at(nodes.iter().map(|node| (node.storage.as_str(), node.server.address())));
     // Far longer than any delay on a busy machine, so that no vote expires.
     (config.settings.voter_ttl, config.settings.vote_ttl) = (LIMIT, LIMIT);
     config.settings.decision_ttl = LIMIT / 3;

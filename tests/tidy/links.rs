@@ -1,6 +1,25 @@
 //! Checks links between Markdown pages: the file and the heading must exist.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// Adds all pages below a directory, except those of builds and tools.
+pub(crate) fn find_pages(directory: &Path, pages: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.ends_with(".md") {
+            pages.push(entry.path());
+        } else if entry.file_type().unwrap().is_dir()
+            && !name.starts_with('.')
+            && !["target", "build"].contains(&name.as_str())
+        {
+            find_pages(&entry.path(), pages);
+        }
+    }
+}
 
 /// GitHub's anchor for a heading.
 fn anchor(heading: &str) -> String {

@@ -17,7 +17,7 @@ struct Job {
     server: bool,
 }
 
-const JOBS: [Job; 5] = [
+const JOBS: [Job; 4] = [
     Job {
         include: "proto",
         proto: "quorate/fence/v1/fence.proto",
@@ -38,13 +38,6 @@ const JOBS: [Job; 5] = [
         package: "gitaly",
         output: "src/transport/grpc/ping/generated.rs",
         server: false,
-    },
-    Job {
-        include: "examples/failover",
-        proto: "object_store.proto",
-        package: "quorate.example.v1",
-        output: "examples/failover/generated.rs",
-        server: true,
     },
     Job {
         include: "nodes",

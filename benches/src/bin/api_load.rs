@@ -22,22 +22,12 @@ const PORT: &str = "18470";
 const LISTS: [&str; 4] =
     ["repositories?limit=1000", "nodes", "history?path=group/busy.git", "explain?path=group/busy.git"];
 
-/// Ends the cluster with this process.
-struct Cluster(std::process::Child);
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let _ = Command::new("kill").args(["-INT", &self.0.id().to_string()]).status();
-        let _ = self.0.wait();
-    }
-}
-
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let program = arguments.next().ok_or("the path of the program `quorate` is missing")?;
     let trials: usize = arguments.next().map_or(Ok(20), |trials| trials.parse())?;
     let child = Command::new(&program).args(["dev", "--port", PORT]).stdout(Stdio::piped()).spawn()?;
-    let mut cluster = Cluster(child);
+    let mut cluster = quorate_benches::process::Process(child);
     let mut lines = BufReader::new(cluster.0.stdout.take().ok_or("no output")?).lines();
     let socket = loop {
         let line = lines.next().ok_or("the cluster did not start")??;

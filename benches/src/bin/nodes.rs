@@ -6,6 +6,7 @@
 use futures_util::future::join_all;
 use quorate_benches::{
     Result,
+    process::{Process, free_port},
     sample::{Samples, machine},
 };
 use quorate_blobs::proto::{
@@ -15,9 +16,8 @@ use quorate_blobs::proto::{
 };
 use quorate_blobs::store;
 use std::{
-    net::{Ipv4Addr, TcpListener},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
@@ -30,16 +30,6 @@ const LENGTH: usize = 1_024;
 const LASTING: Duration = Duration::from_secs(5);
 const READY_WITHIN: Duration = Duration::from_secs(10);
 
-/// Ends with this process.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -51,7 +41,7 @@ fn main() -> Result<()> {
 }
 
 async fn compare(command: &[&str]) -> Result<()> {
-    println!("{}; {LENGTH} bytes a write; writes a second, median and 99 of 100 in µs", machine());
+    println!("{}; {LENGTH} bytes a write; writes a second, p50 and p99 in µs", machine());
     println!("| callers | without the library | one node | three nodes |\n|---|---|---|---|");
     let own = std::env::current_exe()?;
     let plain = [own.to_str().ok_or("the path of this program is not UTF-8")?, "plain"];
@@ -71,7 +61,7 @@ async fn measure(command: &[&str], nodes: usize, callers: usize) -> Result<Strin
     let folder = tempfile::tempdir()?;
     let (mut processes, mut addresses) = (Vec::new(), Vec::new());
     for number in 1..=nodes {
-        let (name, port) = (format!("g{number}"), TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port());
+        let (name, port) = (format!("g{number}"), free_port()?);
         let (address, data) = (format!("127.0.0.1:{port}"), folder.path().join(&name));
         std::fs::create_dir(&data)?;
         let mut node = Command::new(program);

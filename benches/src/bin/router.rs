@@ -9,18 +9,18 @@ use http::uri::PathAndQuery;
 use quorate::transport::grpc::BytesCodec;
 use quorate_benches::{
     Result,
+    process::{Process, free_port},
     sample::{Samples, machine},
 };
-use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeMap,
     convert::Infallible,
     fs,
     future::Future,
-    net::{Ipv4Addr, TcpListener},
+    net::Ipv4Addr,
     path::Path,
     pin::Pin,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -39,17 +39,6 @@ const CALLERS: [(usize, usize); 3] = [(1, 1), (64, 4), (1_000, 8)];
 /// Length of a written and of a read message.
 const LENGTH: usize = 1_024;
 
-/// Ends with this process.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // nginx ends its workers only if it is asked to.
-        let _ = Pid::from_raw(self.0.id().cast_signed()).map(|process| kill_process(process, Signal::TERM));
-        let _ = self.0.wait();
-    }
-}
-
 fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -59,10 +48,6 @@ fn main() -> Result<()> {
         [program, seconds] => runtime.block_on(compare(program, seconds.parse()?)),
         _ => Err("usage: router PROGRAM [SECONDS]".into()),
     }
-}
-
-fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }
 
 async fn compare(program: &str, seconds: usize) -> Result<()> {
@@ -75,7 +60,7 @@ async fn compare(program: &str, seconds: usize) -> Result<()> {
     let (router, nginx) = (free_port()?, free_port()?);
     processes.push(serve(program, folder.path(), ports, router)?);
     processes.push(start_nginx(folder.path(), ports[0], nginx)?);
-    println!("{}; {LENGTH} bytes a message; each cell: calls a second, median and 99 of 100 in µs", machine());
+    println!("{}; {LENGTH} bytes a message; each cell: calls a second, p50 and p99 in µs", machine());
     println!("| calls | callers | direct | nginx | router |\n|---|---|---|---|---|");
     let targets = [("direct", ports[0]), ("nginx", nginx), ("router", router)];
     for (method, kind) in [("Get", "reads"), ("Put", "writes")] {

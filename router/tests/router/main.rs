@@ -16,7 +16,6 @@ use futures_util::future::BoxFuture;
 use http::uri::PathAndQuery;
 use quorate::{
     Config, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{election::Target, epoch::Generation, settings::Profile},
     store::{
         NewRepository, StoreErrorKind, StoreOp,
@@ -26,7 +25,7 @@ use quorate::{
         Meter,
         prometheus::{Prometheus, Registry, render},
     },
-    testing::wait,
+    testing::{cluster, wait},
     transport::{
         DialOptions,
         grpc::{BytesCodec, GrpcTransport, NodeChannel},
@@ -102,10 +101,7 @@ impl<N> World<N> {
         config.heartbeat = Duration::from_millis(200);
         // The nodes run in this process, and other tests beside them.
         config.health.timeout = Duration::from_millis(500);
-        let of = VirtualStorageConfig::new("v".parse().unwrap());
-        let node = |(name, address): (&str, String)| NodeConfig::new(name.parse().unwrap(), address);
-        let configured = NAMES.into_iter().zip(addresses).map(node).collect();
-        config.virtual_storages = vec![VirtualStorageConfig { nodes: configured, ..of }];
+        config.virtual_storages = cluster::at(NAMES.into_iter().zip(addresses));
         configure(&mut config);
         let transport = GrpcTransport::new(DialOptions::default()).unwrap();
         let (mut ports, mut metrics) = (Ports::new(store.clone(), transport), Registry::default());

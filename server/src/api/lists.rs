@@ -23,8 +23,10 @@ use tokio::time::Instant;
 
 type Answered = Result<HttpResponse, Refusal>;
 
-/// Number of repositories on a page: default and maximum.
-const PAGE: (usize, usize) = (100, 1_000);
+/// Default number of repositories on a page.
+const PAGE_DEFAULT: usize = 100;
+/// The highest `limit`.
+const PAGE_MAX: usize = 1_000;
 /// How long one page searches. It ends with what was found, and the next page continues.
 const SEARCH: Duration = Duration::from_millis(500);
 /// Maximum number of repositories that are sorted by path at once. More are found on the way along all paths.
@@ -136,11 +138,11 @@ impl Filter {
 }
 
 fn page_size(limit: Option<usize>) -> Result<usize, Refusal> {
-    let limit = limit.unwrap_or(PAGE.0);
-    if (1..=PAGE.1).contains(&limit) {
+    let limit = limit.unwrap_or(PAGE_DEFAULT);
+    if (1..=PAGE_MAX).contains(&limit) {
         return Ok(limit);
     }
-    Err(Refusal::invalid(format!("limit {limit} is not allowed: it must be 1 to {}", PAGE.1)))
+    Err(Refusal::invalid(format!("limit {limit} is not allowed: it must be 1 to {}", PAGE_MAX)))
 }
 
 /// `GET /api/v1/repositories`: in order of id.
@@ -228,7 +230,7 @@ async fn find<C: Clone + Send + Sync + 'static>(
         }
         search.among = found.filter(|found| found.len() <= SORTED_MAX).map(|found| found.into_iter().collect());
         if search.among.is_none() {
-            search.limit = u32::try_from(PAGE.1).unwrap_or(u32::MAX);
+            search.limit = u32::try_from(PAGE_MAX).unwrap_or(u32::MAX);
         }
     }
     loop {

@@ -17,13 +17,14 @@ mod repositories;
 pub(crate) mod target;
 
 pub use openapi::describe;
+pub(crate) use operations::mount;
 pub(crate) use refusal::Refusal;
 
 use crate::{
     access::{self, Access, Caller, Role},
     model::{Answer, Source, VERSION},
     observer::{Observer, Snapshot},
-    operations::Jobs,
+    operations::{Jobs, OperationRequest},
     probes::{self, EventLoop},
     text,
     words::millis,
@@ -45,8 +46,10 @@ use tokio::{
 
 /// Maximum time for a read of the database. The command line waits for three seconds in all.
 const READ_MAX: Duration = Duration::from_millis(2_500);
-/// Maximum number of requests that read the database at once, and how long the others wait.
-const DATABASE_REQUESTS: (usize, Duration) = (4, Duration::from_secs(1));
+/// Maximum number of requests that read the database at once.
+const READS_MAX: usize = 4;
+/// How long the others wait.
+const READ_QUEUE_MAX: Duration = Duration::from_secs(1);
 
 /// The API of one supervisor. Clones share its state: create it once, and a scope in each worker.
 pub struct Api<C> {
@@ -84,7 +87,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
     pub fn new(supervisor: Supervisor<C>) -> io::Result<Self> {
         let observer = Observer::start(supervisor.clone())?;
         let (event_loop, access) = (EventLoop::watch(), access::read_only());
-        let reading = Arc::new(Semaphore::new(DATABASE_REQUESTS.0));
+        let reading = Arc::new(Semaphore::new(READS_MAX));
         let (jobs, writes) = (Jobs::new(observer.clone())?, Background::start("quorate-writes", 0)?);
         Ok(Self {
             supervisor,
@@ -149,7 +152,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
             .service(
                 web::resource("/operations")
                     .route(get().to(operations::list::<C>))
-                    .route(web::post().to(operations::start::<C>))
+                    .route(web::post().to(operations::start::<C, OperationRequest>))
                     .default_service(web::to(refusal::wrong_method)),
             )
             .service(at("/changes", web::get().to(changes::stream::<C>)))
@@ -159,8 +162,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
                     .route(web::post().to(copies::record::<C>))
                     .default_service(web::to(refusal::wrong_method)),
             )
-            .service(at("/removals", web::post().to(operations::remove_replica::<C>)))
-            .service(at("/zones", web::post().to(operations::change_zone::<C>)))
+            .configure(crate::operations::routes::<C>)
             .service(at("/events", web::get().to(events::stream::<C>)))
             .service(at("/openapi.json", get().to(openapi::document)))
             .default_service(web::to(refusal::not_found));
@@ -217,7 +219,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
             return Err(Refusal::unavailable(format!("the database does not answer: {error}")));
         }
         let began = Instant::now();
-        let permit = timeout(DATABASE_REQUESTS.1, Arc::clone(&self.reading).acquire_owned()).await;
+        let permit = timeout(READ_QUEUE_MAX, Arc::clone(&self.reading).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return Err(Refusal::busy()) };
         let (call, from) = (call(self.supervisor.clone()), self.name());
         let answer = self.observer.reads.run(async move {

@@ -1,10 +1,10 @@
 //! Changes by operators.
 
-use super::{Api, Refusal, body::Received};
+use super::{Api, Refusal, body::Received, refusal::wrong_method};
 use crate::{
     access::Role,
-    model::{ReplicaRemoval, Source, ZoneRequest},
-    operations::{Context, OperationReport, OperationRequest, OperationState, Progress, Request, parsed, record},
+    model::Source,
+    operations::{Context, OperationReport, OperationState, Progress, Request, parsed, record},
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use std::time::Duration;
@@ -17,51 +17,30 @@ const ID_MAX: usize = 200;
 /// Number of operations that are listed.
 const LISTED: u32 = 100;
 
+/// Serves one kind of request under a path.
+pub(crate) fn mount<C: Clone + Send + Sync + 'static, R: Request>(api: &mut web::ServiceConfig, path: &str) {
+    api.service(web::resource(path).route(web::post().to(start::<C, R>)).default_service(web::to(wrong_method)));
+}
+
 /// Plans an operation, starts it, or returns the progress of the one with the same key.
-pub(super) async fn start<C: Clone + Send + Sync + 'static>(
+pub(super) async fn start<C: Clone + Send + Sync + 'static, R: Request>(
     api: web::Data<Api<C>>,
     request: HttpRequest,
-    Received(wanted): Received<OperationRequest>,
-) -> Result<HttpResponse, Refusal> {
-    carry_out(&api, &request, Request::Operation(wanted)).await
-}
-
-/// The same for the removal of a replica.
-pub(super) async fn remove_replica<C: Clone + Send + Sync + 'static>(
-    api: web::Data<Api<C>>,
-    request: HttpRequest,
-    Received(wanted): Received<ReplicaRemoval>,
-) -> Result<HttpResponse, Refusal> {
-    carry_out(&api, &request, Request::Removal(wanted)).await
-}
-
-/// The same for zones.
-pub(super) async fn change_zone<C: Clone + Send + Sync + 'static>(
-    api: web::Data<Api<C>>,
-    request: HttpRequest,
-    Received(wanted): Received<ZoneRequest>,
-) -> Result<HttpResponse, Refusal> {
-    carry_out(&api, &request, Request::Zone(wanted)).await
-}
-
-async fn carry_out<C: Clone + Send + Sync + 'static>(
-    api: &Api<C>,
-    request: &HttpRequest,
-    wanted: Request,
+    Received(wanted): Received<R>,
 ) -> Result<HttpResponse, Refusal> {
     let needed = wanted.role();
-    let caller = api.admit(request, needed)?;
+    let caller = api.admit(&request, needed)?;
     wanted.check().map_err(Refusal::invalid)?;
-    let expect = wanted.expect().map(|epoch| parsed("expect", epoch)).transpose()?;
+    let expect = wanted.terms().expect.map(|epoch| parsed("expect", epoch)).transpose()?;
     let supervisor = api.supervisor.clone();
-    if wanted.is_dry_run() {
-        let reason = wanted.reason().unwrap_or_default().to_owned();
+    if wanted.terms().dry_run {
+        let reason = wanted.terms().reason.unwrap_or_default().to_owned();
         let context = Context { supervisor, actor: caller.name, reason, expect, progress: None };
         let planned = api.jobs.thread.run(wanted.prepare(context)).await;
         let planned = planned.ok_or_else(|| Refusal::unavailable("the supervisor is stopping"))??;
         return Ok(api.answer(Source::Database, Duration::ZERO, planned.plan));
     }
-    if needed == Role::Admin && wanted.reason().is_none_or(|reason| reason.trim().is_empty()) {
+    if needed == Role::Admin && wanted.terms().reason.is_none_or(|reason| reason.trim().is_empty()) {
         return Err(Refusal::invalid("`reason` is missing: say why, for the history"));
     }
     // Without an id a repeated request would act again.

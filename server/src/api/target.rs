@@ -1,7 +1,7 @@
 //! Which repository a request is about.
 
 use super::Refusal;
-use crate::model;
+use crate::model::{self, Lookup};
 use quorate::{
     Supervisor,
     rules::{
@@ -9,23 +9,6 @@ use quorate::{
         ids::{NodeId, RepositoryId, VirtualStorage},
     },
 };
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
-
-/// Which repository: its id, or its virtual storage and path.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Lookup {
-    /// The repository's id.
-    pub id: Option<i64>,
-    /// Its virtual storage. Can be left out if there is only one.
-    pub virtual_storage: Option<String>,
-    /// Its path.
-    pub path: Option<String>,
-    /// Reads the database instead of the cache, after a write was refused because of its epoch.
-    #[serde(default)]
-    pub latest: bool,
-}
 
 impl Lookup {
     /// The repository; with a path and without a virtual storage the only one that is configured.

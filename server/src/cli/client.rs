@@ -1,6 +1,9 @@
 //! Asks supervisors over their HTTP API.
 
-use super::{Exit, Trouble, arguments::Connection, print::note};
+use super::{
+    exit::{Exit, Trouble},
+    print::note,
+};
 use base64::{Engine, prelude::BASE64_STANDARD as STANDARD};
 use http_body_util::{BodyExt, Full};
 use hyper::{
@@ -10,6 +13,7 @@ use hyper::{
     header,
 };
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use quorate::config::{read_file, read_text_file};
 use quorate_server::access::{SUDO_USER_HEADER, TOKEN_HEADER};
 use quorate_server::model::Failure;
@@ -38,6 +42,33 @@ use tokio_rustls::TlsConnector;
 const NEXT_AFTER: Duration = Duration::from_secs(1);
 /// How long a supervisor may take to say that it lives. It reads memory only.
 const ALIVE_WITHIN: Duration = Duration::from_millis(300);
+
+/// Time without an event after which a stream counts as broken.
+const SILENCE: Duration = Duration::from_secs(10);
+/// Pause before a broken stream of events is opened again.
+pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+/// Where the API listens by default.
+pub(crate) const SOCKET: &str = "/run/quorate/quorate.sock";
+
+/// How to reach a supervisor.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Connection {
+    /// Address of a supervisor: the path of its socket, or http(s)://HOST:PORT. Several are tried in turn
+    #[arg(long, global = true, env = "QUORATE_SERVER", value_delimiter = ',', value_name = "ADDRESS", default_value = SOCKET)]
+    server: Vec<String>,
+    /// File with a token, for remote addresses. Or put the token itself into QUORATE_TOKEN
+    #[arg(long, global = true, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Client certificate instead of a token, a PEM file
+    #[arg(long, global = true, value_name = "FILE", requires = "key")]
+    certificate: Option<PathBuf>,
+    /// Private key of the client certificate, a PEM file
+    #[arg(long, global = true, value_name = "FILE", requires = "certificate")]
+    key: Option<PathBuf>,
+    /// Request timeout, in seconds
+    #[arg(long, global = true, default_value_t = 3.0, value_name = "SECONDS")]
+    timeout: f64,
+}
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
@@ -243,7 +274,9 @@ async fn connect(
     };
     let (authority, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let (proxy, authority) = match authority.rsplit_once('@') {
-        Some((credentials, authority)) => (Some(decoded(credentials)), authority),
+        Some((credentials, authority)) => {
+            (Some(percent_decode_str(credentials).decode_utf8_lossy().into_owned()), authority)
+        }
         None => (None, authority),
     };
     let prefix = if prefix.is_empty() { String::new() } else { format!("/{}", prefix.trim_end_matches('/')) };
@@ -272,17 +305,30 @@ async fn connect(
     Ok(Connected { io: Box::new(tls), host: authority.to_owned(), prefix, proxy })
 }
 
-/// Decodes `%40` and the like in a part of an address.
-fn decoded(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, others)) = rest.split_first() {
-        let code = (first == b'%').then(|| others.get(..2)).flatten();
-        let byte = code.and_then(|code| u8::from_str_radix(std::str::from_utf8(code).ok()?, 16).ok());
-        bytes.push(byte.unwrap_or(first));
-        rest = if byte.is_some() { others.get(2..).unwrap_or_default() } else { others };
+/// Percent-encodes a part of a URL.
+pub(crate) fn encoded(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// The query string of the parameters that have a value.
+pub(crate) fn query<const N: usize>(parameters: [(&str, Option<String>); N]) -> String {
+    let set = parameters.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", encoded(&value?))));
+    set.collect::<Vec<_>>().join("&")
+}
+
+/// The lines of the next event. `text` has what was received and not returned yet.
+pub(crate) async fn next_event(body: &mut Incoming, text: &mut Vec<u8>) -> Result<String, Trouble> {
+    let lost = |why: &str| Trouble::new(Exit::Unreachable, format!("the events stopped: {why}"));
+    loop {
+        if let Some(end) = text.windows(2).position(|pair| pair == b"\n\n") {
+            let event: Vec<u8> = text.drain(..end + 2).collect();
+            return Ok(String::from_utf8_lossy(&event).into_owned());
+        }
+        let frame = timeout(SILENCE, body.frame()).await.map_err(|_| lost("the supervisor is silent"))?;
+        let frame = frame.ok_or_else(|| lost("the supervisor ended"))?.map_err(|error| lost(&error.to_string()))?;
+        text.extend_from_slice(&frame.into_data().unwrap_or_default());
     }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Turns an error of the API into that of this program.

@@ -2,13 +2,14 @@
 
 pub(crate) use quorate_server::text::plain;
 
-use super::{Exit, Trouble, arguments::Output};
+use super::exit::{Exit, Trouble};
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets::NOTHING};
 use hyper::body::Bytes;
 use quorate_server::{
-    model::{Answer, Source},
+    model::{Answer, Change, RepositoryAccess, Source, Verdict},
+    operations::OperationRecord,
     text::plain_json,
-    words::{self, duration},
+    words::{self, change_reason, count, duration},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -20,6 +21,18 @@ use std::{
 const OLD_MS: u64 = 5_000;
 /// Width without a terminal.
 const WIDTH: u16 = 160;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Output {
+    /// Text for people
+    Table,
+    /// The supervisor's response, unchanged
+    Json,
+    /// One JSON object per line
+    Jsonl,
+    /// Tab-separated columns
+    Tsv,
+}
 
 pub(crate) struct Printer {
     pub(crate) output: Output,
@@ -132,6 +145,11 @@ impl Printer {
         size.map_or(WIDTH, |size| size.ws_col.max(40))
     }
 
+    /// Writes a sentence that only `-o table` shows.
+    pub(crate) fn for_people(&self, text: &str) -> Result<(), Trouble> {
+        if self.output == Output::Table { self.write(text) } else { Ok(()) }
+    }
+
     /// Writes text that was made plain.
     pub(crate) fn write(&self, text: &str) -> Result<(), Trouble> {
         let clear = if self.clears.take() { "\u{1b}[H\u{1b}[2J" } else { "" };
@@ -182,9 +200,49 @@ pub(crate) fn decode<T: DeserializeOwned>(answer: &Bytes) -> Result<T, Trouble> 
     serde_json::from_slice(answer).map_err(other)
 }
 
-/// The lines of a part of a list. Only the first part has the header.
-pub(crate) fn part(text: &str, is_first: bool) -> &str {
-    if is_first { text } else { text.split_once('\n').map_or(text, |(_, rest)| rest) }
+pub(crate) fn verdict(of: Verdict) -> &'static str {
+    match of {
+        Verdict::Healthy => "healthy",
+        Verdict::Unhealthy => "down",
+        Verdict::Undecided => "undecided",
+    }
+}
+
+pub(crate) fn access(of: RepositoryAccess) -> &'static str {
+    match of {
+        RepositoryAccess::Unavailable => "unavailable",
+        RepositoryAccess::ReadableOnly => "readable only",
+        RepositoryAccess::Writable => "writable",
+    }
+}
+
+/// As in `g1 → g2`.
+pub(crate) fn moved(from: Option<&String>, to: Option<&String>, otherwise: &str) -> String {
+    format!("{} → {}", from.map_or("none", String::as_str), to.map_or(otherwise, String::as_str))
+}
+
+pub(crate) fn change_row(change: &Change, printer: &Printer) -> Vec<String> {
+    if let Some(OperationRecord { command, actor, reason, result, .. }) = &change.operation {
+        let result = result.clone().unwrap_or_else(|| "not finished".to_owned());
+        let why = if reason.is_empty() { result } else { format!("{reason}: {result}") };
+        return vec![
+            printer.duration(change.age_ms),
+            command.clone(),
+            String::new(),
+            why,
+            actor.clone(),
+            String::new(),
+        ];
+    }
+    let what = change.path.clone().unwrap_or_else(|| count(change.repositories, "repository", "repositories"));
+    vec![
+        printer.duration(change.age_ms),
+        what,
+        moved(change.from.as_ref(), Some(&change.targets.join(", ")).filter(|to| !to.is_empty()), "none"),
+        change.why.as_deref().map(change_reason).unwrap_or_default(),
+        change.supervisors.join(" "),
+        change.epoch.clone(),
+    ]
 }
 
 /// Tab-separated columns. No cell contains a tab or a line break, because they are escaped, and none is a formula.

@@ -102,9 +102,8 @@ impl Listeners {
             listener.set_nonblocking(true).map_err(|error| error.to_string())?;
             Ok::<_, String>(listener)
         };
-        let socket = Some(&settings.socket).filter(|path| !path.as_os_str().is_empty());
         Ok(Listeners {
-            socket: socket.map(|path| unix(path)).transpose()?,
+            socket: settings.socket().map(unix).transpose()?,
             tcp: settings
                 .listen
                 .map(|listen| tcp("listen", listen))

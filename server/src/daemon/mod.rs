@@ -8,10 +8,10 @@ mod settings;
 mod tls;
 pub(crate) mod token;
 
-pub(crate) use settings::{SOCKET, Settings};
+pub(crate) use settings::load_checked;
 pub(crate) use tls::ClientCertificate;
 
-use crate::cli::{Exit, print::note};
+use crate::cli::{Exit, Trouble};
 use access::Shared;
 use actix_web::rt::{System, spawn, time::interval};
 use futures_util::future::OptionFuture;
@@ -27,12 +27,12 @@ use quorate::{
 use quorate_server::{Api, Router, RouterOptions, certificate::Certificate};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use sd_notify::{NotifyState, notify};
+use settings::{Settings, load};
 use std::{
     collections::BTreeSet,
     fmt::Display,
     path::Path,
     pin::pin,
-    process::ExitCode,
     sync::{Arc, PoisonError, RwLock},
     thread,
     time::Duration,
@@ -43,8 +43,6 @@ use tokio::{
     time::timeout,
 };
 
-/// Another process took over this supervisor's name. systemd must not start this one again.
-pub(crate) const SUPERSEDED: u8 = 6;
 /// Maximum age of the repositories' counts in the metrics.
 const COUNT_EVERY: Duration = Duration::from_secs(60);
 /// Maximum time to read the configuration again.
@@ -55,45 +53,32 @@ const SHORT_CALLS: Duration = Duration::from_millis(200);
 const STATUS_MAX: usize = 1_000;
 
 /// Runs until a signal, or until the supervisor ends.
-pub(crate) fn run(file: &Path, with_parent: bool) -> ExitCode {
-    if with_parent && let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        note(&error.to_string());
-        return Exit::Wrong.into();
+pub(crate) fn run(file: &Path, with_parent: bool) -> Result<Exit, Trouble> {
+    if with_parent {
+        set_parent_process_death_signal(Some(Signal::KILL))
+            .map_err(|error| Trouble::new(Exit::Wrong, error.to_string()))?;
     }
-    let (config, settings) = match load(file) {
-        Ok(loaded) => loaded,
-        Err(problems) => {
-            note(&problems);
-            return Exit::Usage.into();
-        }
-    };
+    let (config, settings) = load(file).map_err(|error| Trouble::new(Exit::Usage, error.to_string()))?;
     let log = log::start(settings.log);
-    let (code, why) = match System::new().block_on(serve(file, config, settings, &log)) {
-        Ok(()) => (ExitCode::SUCCESS, None),
-        Err((code, why)) => (ExitCode::from(code), Some(why)),
-    };
-    if let Some(why) = why {
+    let ended = System::new().block_on(serve(file, config, settings, &log));
+    if let Err(why) = &ended {
+        // Through the log's queue, because its reader may have stopped reading.
         log.say(&format!("quorate: {why}"));
-        tell(&[NotifyState::Status(&why)]);
+        tell(&[NotifyState::Status(&why.text)]);
     }
     log.end();
-    code
+    Ok(ended.map_or_else(|why| why.exit, |()| Exit::Well))
 }
 
-fn load(file: &Path) -> Result<(Config, Settings), String> {
-    let config = Config::load(file).map_err(|error| error.to_string())?;
-    Ok((config, Settings::load(file).map_err(|error| error.to_string())?))
-}
-
-/// Runs until the supervisor ends. Returns the exit code and the reason if that was not wanted.
-async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Result<(), (u8, String)> {
-    let failed = |code: u8, why: &dyn Display| Err((code, why.to_string()));
-    let listeners = Listeners::open(&settings).map_err(|(exit, problem)| (exit as u8, problem))?;
+/// Runs until the supervisor ends.
+async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Result<(), Trouble> {
+    let failed = |exit: Exit, why: &dyn Display| Err(Trouble::new(exit, why.to_string()));
+    let listeners = Listeners::open(&settings).map_err(|(exit, problem)| Trouble::new(exit, problem))?;
     let router = settings.router.clone().map(RouterOptions::open).transpose();
-    let router = router.map_err(|problem| (Exit::Wrong as u8, problem))?;
+    let router = router.map_err(|problem| Trouble::new(Exit::Wrong, problem))?;
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()), signal(SignalKind::hangup()));
     let (Ok(mut terminated), Ok(mut interrupted), Ok(hangup)) = signals else {
-        return failed(1, &"the signals cannot be received");
+        return failed(Exit::Wrong, &"the signals cannot be received");
     };
     let (starting, certificate) = (listeners.answer_while_starting(), listeners.certificate());
     let mut registry = Registry::default();
@@ -111,22 +96,22 @@ async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Re
     let supervisor = match started {
         Ok(supervisor) => supervisor,
         Err(_) if is_cancelled => return Ok(()),
-        Err(error @ Error::Config(_)) => return failed(Exit::Usage as u8, &error),
+        Err(error @ Error::Config(_)) => return failed(Exit::Usage, &error),
         Err(error @ (Error::NameInUse { .. } | Error::Superseded { .. })) => {
-            return failed(SUPERSEDED, &error);
+            return failed(Exit::Superseded, &error);
         }
-        Err(error) => return failed(1, &error),
+        Err(error) => return failed(Exit::Wrong, &error),
     };
-    if let Err(error) = copier::start(&supervisor, &settings).await {
+    if let Err(error) = copier::start(&supervisor, &settings.copier).await {
         supervisor.stop().await;
-        return failed(1, &error);
+        return failed(Exit::Wrong, &error);
     }
     let settings: Shared = Arc::new(RwLock::new(settings));
     let router = match router.map(|port| Router::start(supervisor.clone(), port)).transpose() {
         Ok(router) => router,
         Err(error) => {
             supervisor.stop().await;
-            return failed(Exit::Usage as u8, &error);
+            return failed(Exit::Usage, &error);
         }
     };
     let api = Api::new(supervisor.clone()).map(|api| {
@@ -137,7 +122,7 @@ async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Re
         Ok(serving) => serving,
         Err(error) => {
             supervisor.stop().await;
-            return failed(1, &error);
+            return failed(Exit::Wrong, &error);
         }
     };
     let beside = [
@@ -168,9 +153,9 @@ async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Re
     serving.stop().await;
     let closed = supervisor.close().await;
     match ended {
-        None => closed.or_else(|error| failed(1, &error)),
-        Some(reason @ Error::Superseded { .. }) => failed(SUPERSEDED, &reason),
-        Some(reason) => failed(1, &reason),
+        None => closed.or_else(|error| failed(Exit::Wrong, &error)),
+        Some(reason @ Error::Superseded { .. }) => failed(Exit::Superseded, &reason),
+        Some(reason) => failed(Exit::Wrong, &reason),
     }
 }
 
@@ -252,7 +237,7 @@ impl Reread {
     }
 
     fn read(file: &Path, before: &Config) -> Result<Reread, String> {
-        let (config, settings) = load(file)?;
+        let (config, settings) = load(file).map_err(|error| error.to_string())?;
         let certificate = tls::certificate(&settings)?;
         let names = |config: &Config| -> BTreeSet<String> {
             config.nodes().map(|(node, config)| format!("{node} at {}", config.address)).collect()
@@ -286,7 +271,7 @@ async fn apply(
     if known.token != new.token || known.local_viewers != new.local_viewers {
         changes.push("access to the API".to_owned());
     }
-    if (&known.socket, known.listen, known.probes) != (&new.socket, new.listen, new.probes) {
+    if (known.socket(), known.listen, known.probes) != (new.socket(), new.listen, new.probes) {
         changes.push("addresses of the API, from the next start on".to_owned());
     }
     if known.router != new.router {

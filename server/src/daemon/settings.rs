@@ -1,79 +1,49 @@
-//! The program's own tables of the configuration file, and their environment variables.
+//! The daemon's configuration: the supervisor's keys, and the tables `[server]`, `[router]` and `[copier]`.
 
 use super::{
-    copier::CopierSettings,
+    copier::{self, CopierSettings},
     tls::{self, ClientAuthorities},
 };
+use crate::cli::{Exit, Trouble, client::SOCKET};
 use quorate::{
-    ConfigError,
-    config::{Problem, read_text_file},
+    Config, ConfigError,
+    config::{
+        Problem,
+        sections::{
+            Key, Section, Sections,
+            Slot::{Choice, File, Flag, Other, Text},
+            parse_into,
+        },
+    },
 };
 use quorate_server::{Caller, Role, RouterOptions};
-use serde::{Deserialize, de::DeserializeOwned};
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use toml::{Table, Value};
 
-/// Where the API listens without a setting.
-pub(crate) const SOCKET: &str = "/run/quorate/quorate.sock";
-
-/// How the daemon serves its API.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+/// Everything that only the daemon reads. `SERVER` describes the fields.
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Settings {
-    /// Path of the unix socket. Empty: none.
-    pub(crate) socket: PathBuf,
-    /// Address for the API and the page. Beyond loopback it needs TLS.
-    pub(crate) listen: Option<SocketAddr>,
-    /// Address for probes and metrics only, without credentials.
-    pub(crate) probes: Option<SocketAddr>,
-    /// Certificate chain for `listen`, a PEM file.
-    pub(crate) tls_certificate: Option<PathBuf>,
-    /// Its private key, a PEM file.
-    pub(crate) tls_key: Option<PathBuf>,
-    /// Authorities whose certificates name clients, a PEM file.
-    pub(crate) tls_client_ca: Option<PathBuf>,
-    /// They, loaded.
-    #[serde(skip)]
+    /// `None`: the default path.
+    pub(super) socket: Option<PathBuf>,
+    pub(super) listen: Option<SocketAddr>,
+    pub(super) probes: Option<SocketAddr>,
+    pub(super) tls_certificate: Option<PathBuf>,
+    pub(super) tls_key: Option<PathBuf>,
+    pub(super) tls_client_ca: Option<PathBuf>,
+    /// The parsed client CAs.
     pub(super) client_authorities: Option<Arc<ClientAuthorities>>,
-    /// Whether clients on this machine may read over TCP without a token.
-    pub(crate) local_viewers: bool,
-    /// How log lines are written.
-    pub(crate) log: LogFormat,
-    /// Who may use the API over TCP.
-    pub(crate) token: Vec<Token>,
-    /// The table `router`; `None`: there is no router.
-    #[serde(skip)]
-    pub(crate) router: Option<RouterOptions>,
-    /// The table `copier`.
-    #[serde(skip)]
+    pub(super) local_viewers: bool,
+    pub(super) log: LogFormat,
+    pub(super) token: Vec<Token>,
+    /// `None`: there is no router.
+    pub(super) router: Option<RouterOptions>,
     pub(super) copier: CopierSettings,
 }
 
-impl Default for Settings {
-    fn default() -> Self {
-        Settings {
-            socket: SOCKET.into(),
-            listen: None,
-            probes: None,
-            tls_certificate: None,
-            tls_key: None,
-            tls_client_ca: None,
-            client_authorities: None,
-            local_viewers: false,
-            log: LogFormat::Text,
-            token: Vec::new(),
-            router: None,
-            copier: CopierSettings::default(),
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum LogFormat {
     #[default]
     Text,
@@ -81,17 +51,11 @@ pub(crate) enum LogFormat {
 }
 
 /// A client's credential.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Token {
-    /// The client's name, for the log.
     pub(crate) name: String,
     pub(crate) role: Role,
-    /// Hash of the token, or of a client's certificate or its public key.
-    #[serde(default)]
     pub(crate) sha256: String,
-    /// Instead of a hash: a name in a certificate that an authority in `tls_client_ca` has signed.
-    #[serde(default)]
     pub(crate) certificate_name: String,
 }
 
@@ -101,175 +65,183 @@ impl Token {
     }
 }
 
+/// A token while it is read.
+#[derive(Default)]
+struct TokenDraft {
+    name: Option<String>,
+    role: Option<Role>,
+    sha256: Option<String>,
+    certificate_name: Option<String>,
+}
+
+type ServerKey = Key<Settings>;
+type TokenKey = Key<TokenDraft>;
+
+const SERVER: Section<Settings> = Section { name: "server", keys: SERVER_KEYS };
+const TOKEN: Section<TokenDraft> = Section { name: "server.token", keys: TOKEN_KEYS };
+
+const SERVER_KEYS: &[ServerKey] = &[
+    ServerKey::new(
+        "socket",
+        Other("a path", |to, value| parse_into::<PathBuf, _>(&mut to.socket, value), |_| SOCKET.to_owned()),
+        "Unix socket of the HTTP API. Its owner and group have the role `admin`. `\"\"`: no socket.",
+    ),
+    ServerKey::new(
+        "listen",
+        Other("IP:PORT", |to, value| parse_into::<SocketAddr, _>(&mut to.listen, value), |_| String::new()),
+        "TCP address of the HTTP API and the page. Beyond loopback it needs TLS.",
+    ),
+    ServerKey::new(
+        "probes",
+        Other("IP:PORT", |to, value| parse_into::<SocketAddr, _>(&mut to.probes, value), |_| String::new()),
+        "TCP address that serves only liveness, readiness and metrics, without TLS or credentials.",
+    ),
+    ServerKey::new(
+        "tls_certificate",
+        File(|of| &mut of.tls_certificate),
+        "PEM file with the certificate chain for `listen`. A renewed file is used without a reload.",
+    )
+    .live(),
+    ServerKey::new("tls_key", File(|of| &mut of.tls_key), "PEM file with the private key of `tls_certificate`.").live(),
+    ServerKey::new(
+        "tls_client_ca",
+        File(|of| &mut of.tls_client_ca),
+        "PEM file with the CAs whose certificates may name clients, for `certificate_name`.",
+    )
+    .live(),
+    ServerKey::new(
+        "local_viewers",
+        Flag(|of| &mut of.local_viewers),
+        "Whether clients on this machine may read over TCP without a token.",
+    )
+    .live(),
+    ServerKey::new(
+        "log",
+        Choice(
+            &["text", "json"],
+            |to, index| to.log = if index == 0 { LogFormat::Text } else { LogFormat::Json },
+            |of| of.log as usize,
+        ),
+        "Format of the log on standard error.",
+    ),
+];
+
+const TOKEN_KEYS: &[TokenKey] = &[
+    TokenKey::new("name", Text(|of| &mut of.name), "The client's name in the history and the log.")
+        .default_text("required")
+        .live(),
+    TokenKey::new(
+        "role",
+        Other(
+            "\"viewer\", \"application\", \"operator\" or \"admin\"",
+            |to, value| parse_into::<Role, _>(&mut to.role, value),
+            |_| String::new(),
+        ),
+        "What the client may do.",
+    )
+    .default_text("required")
+    .live(),
+    TokenKey::new(
+        "sha256",
+        Text(|of| &mut of.sha256),
+        "Hash of the token, or of a client certificate or its public key, as `quorate token create` prints it.",
+    )
+    .live(),
+    TokenKey::new(
+        "certificate_name",
+        Text(|of| &mut of.certificate_name),
+        "Instead of `sha256`: a name in a client certificate that a CA in `server.tls_client_ca` has signed.",
+    )
+    .live(),
+];
+
+/// Reads the file and the environment. Reports all problems at once.
+pub(super) fn load(file: &Path) -> Result<(Config, Settings), ConfigError> {
+    Config::load_with(file, std::env::vars_os(), Settings::read)
+}
+
+/// Also checks what only a start would notice. The error has one line for each problem, which begins with its key.
+pub(crate) fn load_checked(file: &Path) -> Result<(Config, Settings), Trouble> {
+    let checked = load(file).and_then(|loaded| quorate::check_start(&loaded.0).map(|()| loaded));
+    checked.map_err(|error| {
+        let lines: Vec<_> = error.problems.iter().map(|problem| format!("{}: {}", problem.key, problem.what)).collect();
+        Trouble::new(Exit::Usage, lines.join("\n"))
+    })
+}
+
 impl Settings {
-    /// Reads the table `server` of a file, and the variables `QUORATE_SERVER__…` of the process.
-    pub(crate) fn load(file: &Path) -> Result<Settings, ConfigError> {
-        let unusable = |what: String| ConfigError { problems: vec![Problem::new(file.display().to_string(), what)] };
-        let text = read_text_file(file).map_err(|error| unusable(format!("cannot be read: {error}")))?;
-        let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
-        let mut table: Table = text.parse().map_err(|_| unusable("is not valid TOML".to_owned()))?;
-        let router = router(table.remove("router"), std::env::vars())?;
-        let settings = Self::read(table.remove("server"), std::env::vars())?.with_files()?;
-        let copier = CopierSettings::read(table.remove("copier"), std::env::vars())?;
-        Ok(Settings { router, copier, ..settings })
+    /// `None`: there is no unix socket.
+    pub(super) fn socket(&self) -> Option<&Path> {
+        Some(self.socket.as_deref().unwrap_or(Path::new(SOCKET))).filter(|path| !path.as_os_str().is_empty())
     }
 
-    /// Reads the certificates, so that unusable ones are reported before the start.
-    fn with_files(mut self) -> Result<Settings, ConfigError> {
-        let mut problems = Vec::new();
-        // The key comes first.
-        let mut problem = |text: String| {
+    fn read(file: &mut Sections) -> Settings {
+        let (tokens, mut problems) = (file.rows(&TOKEN), Vec::new());
+        let mut settings = file.table(&SERVER, "token").unwrap_or_default();
+        settings.router = file.table(&quorate_router::keys::SECTION, "");
+        settings.copier = file.table(&copier::SECTION, "").unwrap_or_default();
+        for (position, token) in tokens.into_iter().enumerate() {
+            match token.finish(settings.tls_client_ca.is_some()) {
+                Ok(token) => settings.token.push(token),
+                Err((key, what)) => problems.push(Problem::new(format!("server.token[{position}].{key}"), what)),
+            }
+        }
+        // These errors begin with their key.
+        let of_file = |text: String| {
             let (key, what) = text.split_once(' ').unwrap_or(("server", &text));
-            problems.push(Problem::new(key, what));
+            Problem::new(key, what)
         };
-        if let Err(what) = tls::certificate(&self) {
-            problem(what);
+        problems.extend(tls::certificate(&settings).err().map(of_file));
+        match ClientAuthorities::load(&settings) {
+            Ok(authorities) => settings.client_authorities = authorities.map(Arc::new),
+            Err(what) => problems.push(of_file(what)),
         }
-        match ClientAuthorities::load(&self) {
-            Ok(authorities) => self.client_authorities = authorities.map(Arc::new),
-            Err(what) => problem(what),
+        let router = settings.router.iter().flat_map(RouterOptions::problems).collect();
+        for (table, found) in
+            [("server", settings.problems()), ("router", router), ("copier", settings.copier.options.problems())]
+        {
+            problems.extend(found.into_iter().map(|(key, what)| Problem::new(format!("{table}.{key}"), what)));
         }
-        if problems.is_empty() { Ok(self) } else { Err(ConfigError { problems }) }
+        file.refuse(problems);
+        settings
     }
 
-    fn read(server: Option<Value>, variables: impl Iterator<Item = (String, String)>) -> Result<Settings, ConfigError> {
-        let settings: Settings = deserialized("server", server, variables)?.unwrap_or_default();
-        settings.validate().map(|()| settings)
-    }
-
-    fn validate(&self) -> Result<(), ConfigError> {
+    /// Keys of `[server]` that contradict each other.
+    fn problems(&self) -> Vec<(&'static str, String)> {
         let mut problems = Vec::new();
         if self.tls_certificate.is_some() != self.tls_key.is_some() {
-            problems.push(Problem::new("server.tls_certificate", "needs server.tls_key, and the other way round"));
+            problems.push(("tls_certificate", "needs server.tls_key, and the other way round".to_owned()));
         }
         if let Some(listen) = self.listen.filter(|listen| !listen.ip().is_loopback() && self.tls_certificate.is_none())
         {
             let what = format!(
                 "{listen} is not allowed without TLS: set server.tls_certificate and server.tls_key, or use 127.0.0.1"
             );
-            problems.push(Problem::new("server.listen", what));
+            problems.push(("listen", what));
         }
-        if self.socket.as_os_str().is_empty() && self.listen.is_none() {
-            problems
-                .push(Problem::new("server.socket", "is empty and server.listen is not set: one of them is needed"));
+        if self.socket().is_none() && self.listen.is_none() {
+            problems.push(("socket", "is empty and server.listen is not set: one of them is needed".to_owned()));
         }
-        for (position, token) in self.token.iter().enumerate() {
-            if !token.certificate_name.is_empty() {
-                if self.tls_client_ca.is_none() || !token.sha256.is_empty() {
-                    let what = "needs server.tls_client_ca, and no sha256 beside it";
-                    problems.push(Problem::new(format!("server.token[{position}].certificate_name"), what));
-                }
-            } else if token.sha256.len() != 64 || !token.sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-                let what = "is not allowed: it must be the 64 digits that `quorate token create` prints";
-                problems.push(Problem::new(format!("server.token[{position}].sha256"), what));
+        problems
+    }
+}
+
+impl TokenDraft {
+    /// The error is a key and its problem.
+    fn finish(self, has_client_ca: bool) -> Result<Token, (&'static str, &'static str)> {
+        let (name, role) = (self.name.ok_or(("name", "is missing"))?, self.role.ok_or(("role", "is missing"))?);
+        let (sha256, certificate_name) = (self.sha256.unwrap_or_default(), self.certificate_name.unwrap_or_default());
+        if !certificate_name.is_empty() {
+            if !has_client_ca || !sha256.is_empty() {
+                return Err(("certificate_name", "needs server.tls_client_ca, and no sha256 beside it"));
             }
+        } else if sha256.len() != 64 || !sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(("sha256", "is not allowed: it must be the 64 digits that `quorate token create` prints"));
         }
-        if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
+        Ok(Token { name, role, sha256, certificate_name })
     }
-}
-
-fn router(
-    router: Option<Value>,
-    variables: impl Iterator<Item = (String, String)>,
-) -> Result<Option<RouterOptions>, ConfigError> {
-    let options: Option<RouterOptions> = deserialized("router", router, variables)?;
-    let problems = options.iter().flat_map(RouterOptions::problems);
-    let problems: Vec<Problem> = problems.map(|(key, what)| Problem::new(format!("router.{key}"), what)).collect();
-    if problems.is_empty() { Ok(options) } else { Err(ConfigError { problems }) }
-}
-
-/// Reads a table of the file with its environment variables, such as `QUORATE_SERVER__LISTEN`. `None`: there are none.
-pub(super) fn deserialized<T: DeserializeOwned>(
-    name: &str,
-    table: Option<Value>,
-    variables: impl Iterator<Item = (String, String)>,
-) -> Result<Option<T>, ConfigError> {
-    let problem = |what: String| ConfigError { problems: vec![Problem::new(name, what)] };
-    let prefix = format!("QUORATE_{}__", name.to_ascii_uppercase());
-    let variables = variables.filter(|(_, value)| !value.trim().is_empty());
-    let mut variables =
-        variables.filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value))).peekable();
-    let mut table = match table {
-        None if variables.peek().is_none() => return Ok(None),
-        None => Table::new(),
-        Some(Value::Table(table)) => table,
-        Some(other) => return Err(problem(format!("this {} is not allowed: it must be a table", other.type_str()))),
-    };
-    for (key, value) in variables {
-        let flag = value.parse().map(Value::Boolean).ok();
-        let value = flag.or_else(|| value.parse().map(Value::Integer).ok()).unwrap_or(Value::String(value));
-        table.insert(key.to_ascii_lowercase(), value);
-    }
-    let read = table.try_into().map_err(|error: toml::de::Error| {
-        // Its text names the key, the value and what is allowed.
-        let hint = if error.message().contains("socket address") { "; write it as IP:PORT" } else { "" };
-        problem(error.to_string().trim().replace('\n', " ") + hint)
-    });
-    read.map(Some)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read(text: &str, variables: &[(&str, &str)]) -> Result<Settings, String> {
-        let mut table: Table = text.parse().unwrap();
-        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        Settings::read(table.remove("server"), variables).map_err(|error| error.to_string())
-    }
-
-    #[test]
-    fn without_a_table_only_the_socket_is_open() {
-        let settings = read("", &[]).unwrap();
-        assert_eq!((settings.socket, settings.listen, settings.probes), (SOCKET.into(), None, None));
-    }
-
-    #[test]
-    fn the_example_file_has_valid_settings() {
-        let example = include_str!("../../../quorate.example.toml");
-        let lines = example.lines().skip_while(|line| *line != "# [server]").take_while(|line| !line.is_empty());
-        let section: Vec<&str> = lines.map(|line| line.trim_start_matches("# ")).collect();
-        let settings = read(&section.join("\n"), &[]).unwrap();
-        assert!(settings.listen.is_some() && settings.probes.is_some());
-    }
-
-    #[test]
-    fn a_router_needs_a_table_or_a_variable_and_has_valid_settings() {
-        let read = |text: &str, variables: &[(&str, &str)]| {
-            let mut table: Table = text.parse().unwrap();
-            let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            router(table.remove("router"), variables).map_err(|error| error.to_string())
-        };
-        assert_eq!(read("", &[]), Ok(None));
-        assert_eq!(read("[router]", &[]), Ok(Some(RouterOptions::default())));
-        let on = read("", &[("QUORATE_ROUTER__LISTEN", "127.0.0.1:2")]).unwrap().unwrap();
-        assert_eq!(on.listen.port(), 2);
-        let error = read("router.copies = 0", &[]).unwrap_err();
-        assert!(error.contains("router.copies") && error.contains("at least 1"), "{error}");
-    }
-
-    #[test]
-    fn a_port_for_the_network_needs_tls() {
-        let error = read("server.listen = '0.0.0.0:8470'", &[]).unwrap_err();
-        assert!(error.contains("server.listen") && error.contains("tls_certificate"), "{error}");
-        assert!(read("server.listen = '127.0.0.1:8470'", &[]).is_ok());
-    }
-
-    #[test]
-    fn variables_override_the_file_and_wrong_keys_are_named() {
-        let settings = read(
-            "server.listen = '127.0.0.1:1'",
-            &[("QUORATE_SERVER__LISTEN", "127.0.0.1:2"), ("QUORATE_SERVER__LOCAL_VIEWERS", "true")],
-        );
-        let settings = settings.unwrap();
-        assert_eq!((settings.listen.unwrap().port(), settings.local_viewers), (2, true));
-        let error = read("server.port = 1", &[]).unwrap_err();
-        assert!(error.contains("port") && error.contains("listen"), "{error}");
-    }
-
-    #[test]
-    fn a_token_that_is_no_hash_is_refused_without_being_repeated() {
-        let error = read("[[server.token]]\nname = 'a'\nrole = 'viewer'\nsha256 = 'quorate_secret'", &[]).unwrap_err();
-        assert!(error.contains("server.token[0].sha256") && !error.contains("secret"), "{error}");
-    }
-}
+#[path = "settings_tests.rs"]
+mod tests;

@@ -1,25 +1,22 @@
-//! The running cluster: its processes, and what happens to them.
+//! Starts the processes of a cluster, and removes them with their files.
 
 use super::{
-    Action, Options, control,
-    traffic::{PATH, Traffic},
+    node::{Node, free_ports},
+    traffic::Traffic,
+    wait::{Failure, until},
 };
-use crate::{
-    cli::{Exit, client::Client, print::say},
-    cluster::{
-        Failure,
-        node::{NodeProcess, free_port},
-        until,
-        wire::{NodeSpec, VIRTUAL_STORAGE},
-        within,
-    },
+use crate::cli::{
+    Exit,
+    client::{Client, next_event},
+    print::decode,
 };
+use hyper::body::Bytes;
 use quorate::{
     Config,
-    rules::{ids::Storage, settings::Profile},
+    rules::{election::Target, ids::Storage, settings::Profile},
     store::{NewRepository, Outcome, Store},
 };
-use quorate_server::model::Verdict;
+use quorate_server::model::{self, Answer, ClusterChange, Lookup, Status, Verdict};
 use std::{
     fs,
     net::{Ipv4Addr, TcpListener},
@@ -35,83 +32,189 @@ use tokio::{
         ctrl_c,
         unix::{SignalKind, signal},
     },
-    task::JoinHandle,
-    time::{Instant, sleep},
 };
-use tonic::transport::Endpoint;
 
-/// Name of the temporary folder, before the number of the process.
-const PREFIX: &str = "quorate-dev-";
+pub(super) const VIRTUAL_STORAGE: &str = "default";
 /// Distance between a supervisor's port and that of its router.
-const ROUTER: u16 = 10;
-/// Repositories beside the one that is written to.
-const REPOSITORIES: u32 = 1_000;
+pub(super) const ROUTER_OFFSET: u16 = 10;
+/// Name of the temporary directory, before the process id.
+const PREFIX: &str = "quorate-dev-";
 /// A start probes every node, which takes longer on a busy machine.
-const READY_WITHIN: Duration = Duration::from_secs(60);
-/// How long a command waits for a new primary.
-const FAILOVER_WITHIN: Duration = Duration::from_secs(15);
-/// How long a node that was voted down may be without a successor.
-const SUCCESSOR_WITHIN: Duration = Duration::from_secs(3);
-/// How long a slow node runs between two delays.
-const BREATH: Duration = Duration::from_millis(20);
+const START_MAX: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn run(options: &Options) -> Result<Exit, Failure> {
-    super::runtime()?.block_on(async {
-        let mut terminated = signal(SignalKind::terminate())?;
-        let (listener, folder) = (control::listen()?, Folder::new()?);
-        let file = || format!("sqlite:{}", folder.0.join("quorate.db").display());
-        let database = options.database.clone().unwrap_or_else(file);
-        let (store, mut supervisors) = (open(&database).await?, Vec::new());
+/// What to start.
+pub(crate) struct Plan {
+    pub(crate) supervisors: u16,
+    /// `None`: a temporary SQLite file.
+    pub(crate) database: Option<String>,
+    /// The port of the first page. `None`: any free ports.
+    pub(crate) port: Option<u16>,
+    /// The user's own nodes, and their idempotent methods.
+    pub(crate) command: Vec<String>,
+    pub(crate) idempotent: Vec<String>,
+}
+
+pub(super) struct Cluster {
+    pub(super) nodes: Vec<Node>,
+    /// `None`: the nodes run another service, to which only the user writes.
+    pub(super) traffic: Option<Traffic>,
+    pub(super) sockets: Vec<String>,
+    pub(super) client: Client,
+    pub(super) store: Arc<dyn Store>,
+    supervisors: Vec<Child>,
+    routers: Vec<u16>,
+    database: String,
+    folder: Folder,
+}
+
+impl Cluster {
+    /// Opens the database, so that a wrong address is reported at once. Then runs `live` until it ends or a signal arrives.
+    pub(super) async fn run(
+        plan: &Plan,
+        live: impl AsyncFnOnce(&mut Cluster) -> Result<Exit, Failure>,
+    ) -> Result<Exit, Failure> {
+        let (mut terminated, folder) = (signal(SignalKind::terminate())?, Folder::new()?);
+        let database =
+            plan.database.clone().unwrap_or_else(|| format!("sqlite:{}", folder.0.join("quorate.db").display()));
+        let store = quorate::open_store(&Config::new(Profile::Default, &database)).await?;
+        let socket = |number| folder.0.join(format!("s{number}.sock")).display().to_string();
+        let sockets: Vec<String> = (1..=plan.supervisors).map(socket).collect();
+        let client = Client::local(sockets.clone(), REQUEST_TIMEOUT);
+        let (nodes, traffic, supervisors, routers) = Default::default();
+        let mut cluster = Cluster { nodes, traffic, sockets, client, store, supervisors, routers, database, folder };
+        // An interrupted story has not proven anything.
+        let interrupted = Exit::well_if(plan.port.is_some());
         let ended = tokio::select! {
-            ended = live(options, &folder.0, (&database, &store), &listener, &mut supervisors) => ended,
-            ended = ctrl_c() => ended.map_err(Failure::from),
-            _ = terminated.recv() => Ok(()),
+            ended = live(&mut cluster) => ended,
+            _ = ctrl_c() => Ok(interrupted),
+            _ = terminated.recv() => Ok(interrupted),
         };
-        if options.database.is_some() {
-            // This database is kept. Killed supervisors leave an SQLite log, which the last process to use it merges.
-            for supervisor in &mut supervisors {
-                supervisor.kill().await?;
-            }
-            store.close().await?;
+        for supervisor in &mut cluster.supervisors {
+            supervisor.kill().await?;
         }
-        ended.map(|()| Exit::Well)
-    })
-}
-
-async fn live(
-    options: &Options,
-    folder: &Path,
-    database: (&str, &SharedStore),
-    listener: &control::Listener,
-    supervisors: &mut Vec<Child>,
-) -> Result<(), Failure> {
-    let mut cluster = Cluster::start(options, folder, database, supervisors).await?;
-    say(&format!("\nWatch it:  http://127.0.0.1:{}/", options.port));
-    // As it was started: it may not be on the PATH.
-    let program = std::env::args().next().filter(|name| name.contains('/')).unwrap_or_else(|| "quorate".to_owned());
-    let sockets: Vec<String> = cluster.sockets.iter().map(|socket| socket.display().to_string()).collect();
-    let writes = if options.command.is_empty() { " · writes" } else { "" };
-    say(&format!("Break it:  {program} dev kill g1 · freeze g1 · slow g2 500ms · restart g1{writes}"));
-    say(&format!("Ask it:    export QUORATE_SERVER={}", sockets.join(",")));
-    let explain = if options.command.is_empty() { format!(" · explain {PATH}") } else { String::new() };
-    say(&format!("           {program} status · history{explain} · what-if g2 down"));
-    let router = options.port.saturating_add(ROUTER);
-    if options.command.is_empty() {
-        say(&format!(
-            "Call it:   gRPC at 127.0.0.1:{router}, service quorate.example.v1.ObjectStore, metadata quorate-path={PATH}"
-        ));
-        say(&format!("Change it: {program} drain g2 · undrain g2 · balance · switchover {PATH} --to g3"));
-    } else {
-        say(&format!(
-            "Call it:   gRPC at 127.0.0.1:{router}, with your service and the metadata quorate-path=ANY-NAME"
-        ));
-        say(&format!("Change it: {program} drain g2 · undrain g2 · balance"));
+        if plan.database.is_some() {
+            // This database is kept. Killed supervisors leave an SQLite log, which the last process to use it merges.
+            cluster.store.close().await?;
+        }
+        ended
     }
-    say("Ctrl-C ends and removes everything.");
-    Ok(control::serve(listener, &mut cluster).await?)
+
+    pub(super) async fn start(&mut self, plan: &Plan) -> Result<(), Failure> {
+        let (folder, mut ports) = (self.folder.0.clone(), free_ports());
+        let mut free_port = || ports.next().ok_or("no port is free");
+        for name in ["g1", "g2", "g3"] {
+            let mut node = Node::new(name.parse()?, free_port()?, &folder.join(name), &plan.command)?;
+            node.start().await?;
+            self.nodes.push(node);
+        }
+        let routing = match plan.command.is_empty() {
+            true => "idempotent = [\"/quorate.blobs.v1.Blobs/Put\"]".to_owned(),
+            false => format!("create = true\nidempotent = {:?}", plan.idempotent),
+        };
+        for (index, socket) in (0..).zip(&self.sockets) {
+            let above = |port: u16, offset| port.checked_add(offset).ok_or("--port is too high");
+            let (port, router) = match plan.port {
+                Some(first) => (above(first, index)?, above(first, index + ROUTER_OFFSET)?),
+                None => (free_port()?, free_port()?),
+            };
+            for port in [port, router] {
+                TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+                    .map_err(|error| format!("port {port}: {error}; choose others with --port"))?;
+            }
+            let name = format!("s{}", index + 1);
+            let (file, log) = (folder.join(format!("{name}.toml")), folder.join(format!("{name}.log")));
+            fs::write(&file, configuration(&name, &self.database, &self.nodes, socket, (port, router), &routing))?;
+            let mut command = Command::new(std::env::current_exe()?);
+            command.args(["serve", "--with-parent", "--config"]).arg(&file);
+            // The database's address in the environment would win over the file's.
+            for (variable, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUORATE_")) {
+                command.env_remove(variable);
+            }
+            self.supervisors
+                .push(command.stdin(Stdio::null()).stderr(fs::File::create(&log)?).kill_on_drop(true).spawn()?);
+            self.routers.push(router);
+            let client = Client::local(vec![socket.clone()], REQUEST_TIMEOUT);
+            let responds = until(START_MAX, "the supervisor responds", async || Ok(client.get("status").await?)).await;
+            responds.map_err(|error| format!("{error}\n{}", fs::read_to_string(&log).unwrap_or_default()))?;
+        }
+        Ok(())
+    }
+
+    /// Creates a repository and `idle` others, with their primaries spread over the nodes, and starts to write to the first.
+    pub(super) async fn start_traffic(&mut self, path: &str, idle: usize) -> Result<(), Failure> {
+        let storages: Vec<Storage> = self.nodes.iter().map(|node| node.storage.clone()).collect();
+        let paths =
+            std::iter::once(path.to_owned()).chain((1..=idle).map(|number| format!("group/project-{number:04}.git")));
+        for (path, primary) in paths.zip(storages.iter().cycle()) {
+            let mut new = NewRepository::new(VIRTUAL_STORAGE.parse()?, path.parse()?, storages.clone());
+            new.primary = Some(primary.clone());
+            match self.store.repository_create(&new).await? {
+                Outcome::Done(_) => {}
+                other => return Err(format!("{path} was not created: {other:?}").into()),
+            }
+        }
+        let traffic = Traffic::start(path, &self.routers)?;
+        until(START_MAX, "the first write is acknowledged", async || traffic.primary()).await?;
+        self.traffic = Some(traffic);
+        until(START_MAX, "the repositories are counted", async || {
+            let status: Answer<Status> = decode(&self.client.get("status").await?)?;
+            let total = status.data.repositories.map_or(0, |repositories| repositories.total);
+            if total > idle as u64 { Ok(()) } else { Err(format!("{total} are counted").into()) }
+        })
+        .await
+    }
+
+    pub(super) fn traffic(&self) -> Result<&Traffic, Failure> {
+        self.traffic.as_ref().ok_or_else(|| "the nodes are your own, so only your clients know about writes".into())
+    }
+
+    pub(super) fn node(&mut self, name: &str) -> Result<&mut Node, Failure> {
+        let node = self.nodes.iter_mut().find(|node| node.storage.as_str() == name);
+        node.ok_or_else(|| format!("node {name:?} does not exist: it must be g1, g2 or g3").into())
+    }
+
+    /// The primary of the busy repository, as the database has it.
+    pub(super) async fn lookup(&self) -> Result<model::Primary, Failure> {
+        let (virtual_storage, path) = (Some(VIRTUAL_STORAGE.to_owned()), Some(self.traffic()?.path.clone()));
+        let response = self.client.post("lookup", &Lookup { id: None, virtual_storage, path, latest: true }).await?;
+        Ok(decode::<Answer<_>>(&response)?.data)
+    }
+
+    /// Returns when the quorum has this verdict about a node.
+    pub(super) async fn verdict(&self, name: &str, verdict: Verdict) -> Result<(), Failure> {
+        let (mut body, mut buffer) =
+            (self.client.open("GET", "changes", Bytes::new(), "").await?.into_body(), Vec::new());
+        loop {
+            let event = next_event(&mut body, &mut buffer).await?;
+            let Some(data) = event.lines().find_map(|line| line.strip_prefix("data: ")) else { continue };
+            let change: ClusterChange = serde_json::from_str(data)?;
+            if change.storage.as_deref() == Some(name) && change.verdict == Some(verdict) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Fails unless the node is healthy and has all writes of the busy repository.
+    pub(super) async fn in_sync(&self, name: &str) -> Result<(), Failure> {
+        self.verdict(name, Verdict::Healthy).await?;
+        let target = Target::Path(VIRTUAL_STORAGE.parse()?, self.traffic()?.path.parse()?);
+        let known = self.store.up_to_date(&target).await?.ok_or("the repository is missing")?;
+        if known.storages.contains(&name.parse::<Storage>()?) {
+            Ok(())
+        } else {
+            Err(format!("{name} is lagging").into())
+        }
+    }
+
+    /// Reads everything from a node. Returns the number of acknowledged writes, and of those that it lacks.
+    pub(super) async fn verify(&self, name: &str) -> Result<(usize, usize), Failure> {
+        let node = self.nodes.iter().find(|node| node.storage.as_str() == name).ok_or("there is no such node")?;
+        self.traffic()?.verify(node.address, &self.lookup().await?).await
+    }
 }
 
-/// A folder that is removed at the end.
+/// A directory that is removed at the end.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -138,236 +241,21 @@ impl Drop for Folder {
     }
 }
 
-pub(super) struct Cluster {
-    nodes: Vec<NodeProcess>,
-    /// The task that slows a node down.
-    slow: Vec<(Storage, JoinHandle<()>)>,
-    sockets: Vec<PathBuf>,
-    traffic: Traffic,
-}
-
-impl Cluster {
-    async fn start(
-        options: &Options,
-        folder: &Path,
-        (database, store): (&str, &SharedStore),
-        supervisors: &mut Vec<Child>,
-    ) -> Result<Cluster, Failure> {
-        let program = std::env::current_exe()?;
-        say(&format!("starting three storage nodes and {} supervisors…", options.supervisors));
-        let mut nodes = Vec::new();
-        for name in ["g1", "g2", "g3"] {
-            let spec = NodeSpec { storage: name.parse()?, address: (Ipv4Addr::LOCALHOST, free_port().await?).into() };
-            let data = folder.join(name);
-            fs::create_dir(&data)?;
-            nodes.push(NodeProcess::start(&program, spec, &data, &options.command, None).await?);
-        }
-        let (mut sockets, mut routers) = (Vec::new(), Vec::new());
-        let routing = if options.command.is_empty() {
-            "repeatable = [\"/quorate.example.v1.ObjectStore/Put\"]".to_owned()
-        } else {
-            format!("create = true\nrepeatable = {:?}", options.repeatable)
-        };
-        for number in 1..=options.supervisors {
-            let port = options.port.checked_add(u16::try_from(number - 1)?).ok_or("--port is too high")?;
-            for port in [port, port.saturating_add(ROUTER)] {
-                TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-                    .map_err(|error| format!("port {port}: {error}; choose others with --port"))?;
-            }
-            let (name, file) = (format!("s{number}"), folder.join(format!("s{number}.toml")));
-            let socket = folder.join(format!("s{number}.sock"));
-            let router = port.checked_add(ROUTER).ok_or("--port is too high")?;
-            fs::write(&file, configuration(&name, database, &nodes, &socket, (port, router), &routing))?;
-            routers.push(Endpoint::from_shared(format!("http://127.0.0.1:{router}"))?.connect_lazy());
-            sockets.push(socket);
-            let log = fs::File::create(folder.join(format!("s{number}.log")))?;
-            let mut command = Command::new(&program);
-            command.args(["serve", "--with-parent", "--config"]).arg(&file);
-            // The database's address in the environment would win over the file's.
-            for (variable, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUORATE_")) {
-                command.env_remove(variable);
-            }
-            supervisors.push(command.stdin(Stdio::null()).stderr(log).kill_on_drop(true).spawn()?);
-            if number == 1 {
-                // The first one stores the settings.
-                let socket = folder.join("s1.sock");
-                ready(&socket, folder).await?;
-            }
-        }
-        let addresses = sockets.iter().map(|socket| socket.display().to_string()).collect();
-        let client = Client::local(addresses, Duration::from_secs(3));
-        if !options.command.is_empty() {
-            let traffic = Traffic::none(client, Arc::clone(store));
-            return Ok(Cluster { nodes, slow: Vec::new(), sockets, traffic });
-        }
-        say(&format!("creating {REPOSITORIES} repositories…"));
-        create(store.as_ref(), &nodes).await?;
-        let traffic = Traffic::start(
-            client,
-            routers,
-            Arc::clone(store),
-            nodes.iter().map(|node| (node.spec.storage.clone(), node.client.clone())).collect(),
-        );
-        within(READY_WITHIN, "the first write is acknowledged", traffic.begun())
-            .await
-            .map_err(|error| format!("the cluster does not accept writes: {error}"))??;
-        until(READY_WITHIN, "the repositories are counted", || traffic.counted(REPOSITORIES.into())).await?;
-        Ok(Cluster { nodes, slow: Vec::new(), sockets, traffic })
-    }
-
-    /// Does something to a node, and says what followed.
-    pub(super) async fn act(&mut self, action: &Action) -> Result<String, Failure> {
-        if let Action::Writes = action {
-            return self.traffic.report().await;
-        }
-        let (Action::Kill { node: name }
-        | Action::Freeze { node: name }
-        | Action::Slow { node: name, .. }
-        | Action::Restart { node: name }) = action
-        else {
-            return Err("this is no action on a node".into());
-        };
-        let position = self.nodes.iter().position(|node| node.storage().as_str() == name);
-        let position = position.ok_or_else(|| format!("node {name:?} does not exist: it must be g1, g2 or g3"))?;
-        let storage = self.nodes[position].storage().clone();
-        let was_primary = self.traffic.primary().as_ref() == Some(&storage);
-        self.slow.retain(|(slowed, task)| {
-            if *slowed == storage {
-                task.abort();
-            }
-            *slowed != storage
-        });
-        let began = Instant::now();
-        let node = &mut self.nodes[position];
-        match action {
-            Action::Kill { .. } => {
-                node.kill()?;
-                node.gone().await?;
-            }
-            Action::Freeze { .. } => node.freeze()?,
-            Action::Slow { delay, .. } => {
-                let delay = milliseconds(delay)?;
-                let (stop, go) = node.pauses()?;
-                let task = tokio::spawn(async move {
-                    loop {
-                        stop();
-                        sleep(delay).await;
-                        go();
-                        sleep(BREATH).await;
-                    }
-                });
-                self.slow.push((storage, task));
-                return Ok(format!("{name} answers up to {delay:?} later until `quorate dev restart {name}`"));
-            }
-            Action::Restart { .. } => {
-                if node.thaw().is_err() {
-                    node.restart().await?;
-                }
-                if !self.traffic.is_writing() {
-                    within(FAILOVER_WITHIN, "the node is healthy", self.traffic.judged(&storage, Verdict::Healthy))
-                        .await??;
-                    return Ok(format!("{name} is back after {:.1} s", began.elapsed().as_secs_f32()));
-                }
-                let caught_up = self.traffic.caught_up(&storage);
-                if within(FAILOVER_WITHIN, "the node catches up", caught_up).await.is_err() {
-                    return Ok(format!("{name} runs again, but cannot catch up: `quorate explain {PATH}` says why"));
-                }
-                return Ok(format!("{name} is back and up to date after {:.1} s", began.elapsed().as_secs_f32()));
-            }
-            Action::Writes => {}
-        }
-        if !was_primary {
-            within(FAILOVER_WITHIN, "the node is voted down", self.traffic.judged(&storage, Verdict::Unhealthy))
-                .await??;
-            let took = began.elapsed().as_millis();
-            if !self.traffic.is_writing() {
-                return Ok(format!("{name} was voted down after {took} ms"));
-            }
-            return Ok(format!(
-                "{name} was voted down after {took} ms. It was not primary of {PATH}, so no write waited"
-            ));
-        }
-        let voted_down = async {
-            let _ = self.traffic.judged(&storage, Verdict::Unhealthy).await;
-            sleep(SUCCESSOR_WITHIN).await;
-        };
-        let moved = tokio::select! {
-            moved = within(FAILOVER_WITHIN, "another node becomes primary", self.traffic.moved_from(&storage)) => moved,
-            () = voted_down => Err("no node can take over".into()),
-        };
-        let Ok(new) = moved else {
-            return Ok(format!("{name} is down, and no other node can take over: `quorate explain {PATH}` says why"));
-        };
-        let new = new?;
-        let took = began.elapsed();
-        let (acknowledged, lost) = self.traffic.verify(&new).await?;
-        Ok(format!("{new} is primary after {} ms; {acknowledged} writes acknowledged, {lost} lost", took.as_millis()))
-    }
-}
-
-fn milliseconds(text: &str) -> Result<Duration, Failure> {
-    let digits = text.trim().trim_end_matches("ms");
-    let millis = digits.parse::<u64>().ok().filter(|millis| (1..=10_000).contains(millis));
-    Ok(Duration::from_millis(millis.ok_or_else(|| format!("{text:?} is not allowed: it must be 1ms to 10000ms"))?))
-}
-
 fn configuration(
     name: &str,
     database: &str,
-    nodes: &[NodeProcess],
-    socket: &Path,
+    nodes: &[Node],
+    socket: &str,
     (port, router): (u16, u16),
     routing: &str,
 ) -> String {
-    let node = |node: &NodeProcess| {
-        format!("    {{ storage = \"{}\", address = \"{}\" }},\n", node.storage(), node.spec.address())
-    };
+    let node =
+        |node: &Node| format!("    {{ storage = \"{}\", address = \"tcp://{}\" }},\n", node.storage, node.address);
     // Debug form is valid TOML for text: quotes and backslashes are escaped.
     format!(
-        "name = {name:?}\ndatabase.url = {database:?}\n\n[server]\nsocket = {:?}\nlisten = \"127.0.0.1:{port}\"\n\
+        "name = {name:?}\ndatabase.url = {database:?}\n\n[server]\nsocket = {socket:?}\nlisten = \"127.0.0.1:{port}\"\n\
          local_viewers = true\n\n[router]\nlisten = \"127.0.0.1:{router}\"\n{routing}\n\n\
          [[virtual_storage]]\nname = {VIRTUAL_STORAGE:?}\nnode = [\n{}]\n",
-        socket.display().to_string(),
         nodes.iter().map(node).collect::<String>(),
     )
 }
-
-/// Opens the database before anything else, so that a wrong address is reported at once.
-async fn open(url: &str) -> Result<SharedStore, Failure> {
-    let store = quorate::open_store(&Config::new(Profile::Default, url)).await?;
-    let known = store.repositories_page(&VIRTUAL_STORAGE.parse()?, None, 1).await?;
-    if known.is_some_and(|page| !page.repositories.is_empty()) {
-        return Err("the database has repositories of an earlier run, whose data is gone: use an empty one".into());
-    }
-    Ok(store)
-}
-
-/// Waits until the supervisor answers. The error has the end of its log.
-async fn ready(socket: &Path, folder: &Path) -> Result<(), Failure> {
-    let client = Client::local(vec![socket.display().to_string()], Duration::from_secs(1));
-    let answers = until(READY_WITHIN, "the first supervisor answers", || async {
-        client.get("status").await.map(drop).map_err(|trouble| trouble.text.into())
-    });
-    answers.await.map_err(|error| {
-        let log = fs::read_to_string(folder.join("s1.log")).unwrap_or_default();
-        format!("{error}\n{log}").into()
-    })
-}
-
-/// Creates the repositories with their primaries spread over the nodes.
-async fn create(store: &dyn Store, nodes: &[NodeProcess]) -> Result<(), Failure> {
-    let storages: Vec<Storage> = nodes.iter().map(|node| node.storage().clone()).collect();
-    let paths = (1..=REPOSITORIES).map(|number| format!("group/project-{number:04}.git"));
-    for (number, path) in std::iter::once(PATH.to_owned()).chain(paths).enumerate() {
-        let mut new = NewRepository::new(VIRTUAL_STORAGE.parse()?, path.parse()?, storages.clone());
-        new.primary = storages.get(number % storages.len()).cloned();
-        match store.repository_create(&new).await? {
-            Outcome::Done(_) => {}
-            other => return Err(format!("{path} was not created: {other:?}").into()),
-        }
-    }
-    Ok(())
-}
-
-/// Shared by the cluster and its traffic.
-pub(super) type SharedStore = Arc<dyn Store>;

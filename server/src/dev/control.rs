@@ -1,16 +1,13 @@
-//! How `quorate dev kill g1` reaches the running cluster: one line there, one line back.
+//! How `quorate dev kill g1` reaches the running cluster: one JSON value there, one back.
 
-use super::{Action, cluster::Cluster};
-use crate::{
-    cli::{
-        Exit,
-        print::{note, say},
-    },
-    cluster::Failure,
+use super::{actions::Action, cluster::Cluster, wait::Failure};
+use crate::cli::{
+    Exit,
+    print::{note, say},
 };
 use std::{fs, io, path::PathBuf, time::Duration};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{UnixListener, UnixStream},
     time::timeout,
 };
@@ -48,65 +45,29 @@ pub(super) fn listen() -> Result<Listener, Failure> {
     Ok(Listener(listener?))
 }
 
-pub(super) async fn serve(listener: &Listener, cluster: &mut Cluster) -> io::Result<()> {
+pub(super) async fn serve(listener: &Listener, cluster: &mut Cluster) -> Result<Exit, Failure> {
     loop {
-        let (stream, _) = listener.0.accept().await?;
-        let (read, mut write) = stream.into_split();
-        let mut line = String::new();
-        let heard = timeout(Duration::from_secs(1), BufReader::new(read).read_line(&mut line)).await;
-        if !matches!(heard, Ok(Ok(_))) {
+        let (read, mut write) = listener.0.accept().await?.0.into_split();
+        let Ok(Ok(Some(line))) = timeout(Duration::from_secs(1), BufReader::new(read).lines().next_line()).await else {
             continue;
-        }
-        let answer = match parse(line.trim()) {
-            Some(action) => cluster.act(&action).await,
-            None => Err("this is no command of `quorate dev`".into()),
         };
-        let (sign, text) = match answer {
-            Ok(text) => ("+", text),
-            Err(error) => ("-", error.to_string()),
-        };
-        say(&text);
+        let outcome = async { serde_json::from_str::<Action>(&line)?.apply(cluster).await };
+        let outcome = outcome.await.map_err(|error| error.to_string());
+        say(outcome.as_ref().unwrap_or_else(|error| error));
         // The command may have been interrupted.
-        let _ = write.write_all(format!("{sign}{}\n", text.replace('\n', " ")).as_bytes()).await;
+        let _ = write.write_all(&serde_json::to_vec(&outcome)?).await;
     }
 }
 
-fn parse(line: &str) -> Option<Action> {
-    let words: Vec<String> = line.split('\t').map(str::to_owned).collect();
-    Some(match words.as_slice() {
-        [kill, node] if kill == "kill" => Action::Kill { node: node.clone() },
-        [freeze, node] if freeze == "freeze" => Action::Freeze { node: node.clone() },
-        [slow, node, delay] if slow == "slow" => Action::Slow { node: node.clone(), delay: delay.clone() },
-        [restart, node] if restart == "restart" => Action::Restart { node: node.clone() },
-        [writes] if writes == "writes" => Action::Writes,
-        _ => return None,
-    })
-}
-
 /// Sends an action to the running cluster and prints what followed.
-pub(super) fn ask(action: &Action) -> Result<Exit, Failure> {
-    let line = match action {
-        Action::Kill { node } => format!("kill\t{node}"),
-        Action::Freeze { node } => format!("freeze\t{node}"),
-        Action::Slow { node, delay } => format!("slow\t{node}\t{delay}"),
-        Action::Restart { node } => format!("restart\t{node}"),
-        Action::Writes => "writes".to_owned(),
+pub(crate) async fn send(action: &Action) -> Result<Exit, Failure> {
+    let Ok(mut stream) = UnixStream::connect(socket()).await else {
+        note("no cluster runs; start one with `quorate dev`");
+        return Ok(Exit::Unreachable);
     };
-    super::runtime()?.block_on(async {
-        let Ok(stream) = UnixStream::connect(socket()).await else {
-            note("no cluster runs; start one with `quorate dev`");
-            return Ok(Exit::Unreachable);
-        };
-        let (read, mut write) = stream.into_split();
-        write.write_all((line.replace('\n', " ") + "\n").as_bytes()).await?;
-        let mut answer = String::new();
-        timeout(LIMIT, BufReader::new(read).read_line(&mut answer)).await??;
-        let text = answer.trim_end();
-        if let Some(done) = text.strip_prefix('+') {
-            say(done);
-            return Ok(Exit::Well);
-        }
-        note(text.trim_start_matches('-'));
-        Ok(Exit::Wrong)
-    })
+    stream.write_all((serde_json::to_string(action)? + "\n").as_bytes()).await?;
+    let mut outcome = String::new();
+    timeout(LIMIT, stream.read_to_string(&mut outcome)).await??;
+    say(&serde_json::from_str::<Result<String, String>>(&outcome)??);
+    Ok(Exit::Well)
 }

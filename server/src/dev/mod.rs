@@ -1,123 +1,64 @@
 //! `quorate dev`: a whole cluster on this machine, to watch and to break.
 //!
-//! Storage nodes and supervisors are processes of their own, on loopback. The supervisors run `quorate serve`, and the
-//! client asks them over HTTP, like an application in any other language.
+//! It is the real thing, on loopback: processes of `quorate serve` with their routers, three nodes of the blob service, and a client that
+//! writes through the routers.
 
+mod actions;
 mod cluster;
 mod control;
+mod node;
+mod story;
 mod traffic;
+mod wait;
 
-use crate::{
-    args::{self, Part, Story},
-    cli::{Exit, print::note},
-    cluster::Failure,
-    roles, story,
-};
-use clap::{Args, Subcommand};
-use quorate::rules::settings::Profile;
-use std::process::ExitCode;
+pub(crate) use actions::Action;
+pub(crate) use cluster::Plan;
+pub(crate) use control::send;
+pub(crate) use story::tell;
 
-/// Arguments of `quorate dev`.
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct Options {
-    #[command(subcommand)]
-    action: Option<Action>,
-    /// Fail over twice, check that no write was lost, and end
-    #[arg(long)]
-    story: bool,
-    /// Print the story's result as JSON
-    #[arg(long, requires = "story")]
-    json: bool,
-    /// Database: sqlite:PATH or postgres://… Default: a file in a temporary folder
-    #[arg(long, value_name = "URL")]
-    database: Option<String>,
-    /// Number of supervisors
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
-    supervisors: u32,
-    /// With a COMMAND: methods of yours that may be applied twice, as /my.Blobs/Put
-    #[arg(long, value_name = "METHOD", requires = "command")]
-    repeatable: Vec<String>,
-    /// Port of the page; the next ones serve the other supervisors, and those from 10 above it the routers
-    #[arg(long, default_value_t = 8470)]
-    port: u16,
-    /// Your own storage nodes: a program that also takes --name, --listen and --data
-    #[arg(last = true, value_name = "COMMAND", conflicts_with = "story")]
-    command: Vec<String>,
-}
+use crate::cli::{Exit, print::say};
+use cluster::{Cluster, ROUTER_OFFSET, VIRTUAL_STORAGE};
+use wait::Failure;
 
-/// What happens to a node of the running cluster.
-#[derive(Debug, Clone, Subcommand)]
-enum Action {
-    /// Kill a node, like a power failure
-    Kill {
-        /// g1, g2 or g3
-        node: String,
-    },
-    /// Stop a node's process without closing its connections
-    Freeze {
-        /// g1, g2 or g3
-        node: String,
-    },
-    /// Delay everything that a node does
-    Slow {
-        /// g1, g2 or g3
-        node: String,
-        /// As in 500ms
-        delay: String,
-    },
-    /// Start a node again, or let it go on
-    Restart {
-        /// g1, g2 or g3
-        node: String,
-    },
-    /// Say what happened to the client's writes since this was last asked
-    Writes,
-}
+/// The repository that the client writes to.
+const PATH: &str = "group/busy.git";
+/// Number of idle repositories beside it.
+const REPOSITORIES: usize = 1_000;
 
-pub(crate) fn run(options: Options) -> ExitCode {
-    let ended = match options.action {
-        Some(action) => control::ask(&action),
-        None if options.story => tell(options),
-        None => cluster::run(&options),
-    };
-    match ended {
-        Ok(exit) => exit.into(),
-        Err(error) => {
-            note(&error.to_string());
-            Exit::Wrong.into()
+/// Runs a cluster until Ctrl-C.
+pub(crate) async fn run(plan: &Plan) -> Result<Exit, Failure> {
+    let listener = control::listen()?;
+    Cluster::run(plan, async |cluster| {
+        let known = cluster.store.repositories_page(&VIRTUAL_STORAGE.parse()?, None, 1).await?;
+        if known.is_some_and(|page| !page.repositories.is_empty()) {
+            return Err("the database has repositories of an earlier run, whose data is gone: use an empty one".into());
         }
-    }
+        say(&format!("starting three storage nodes and {} supervisors…", plan.supervisors));
+        cluster.start(plan).await?;
+        if plan.command.is_empty() {
+            say(&format!("creating {REPOSITORIES} repositories…"));
+            cluster.start_traffic(PATH, REPOSITORIES).await?;
+        }
+        introduce(plan, cluster);
+        control::serve(&listener, cluster).await
+    })
+    .await
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    // One thread, because the kernel kills the child processes when the thread that started them ends.
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
-}
-
-fn tell(options: Options) -> Result<Exit, Failure> {
-    let Options { supervisors, database, json, .. } = options;
-    let good = runtime()?.block_on(story::run(Story { supervisors, database, profile: Profile::Default, json }))?;
-    Ok(if good { Exit::Well } else { Exit::Wrong })
-}
-
-/// Whether this process is a storage node or a supervisor of the story.
-pub(crate) fn is_part() -> bool {
-    let arguments: Vec<String> = std::env::args().skip(1).take(2).collect();
-    matches!(arguments.as_slice(), [part, name] if ["storage", "supervisor"].contains(&part.as_str()) && name == "--name")
-}
-
-/// Runs as that part.
-pub(crate) fn play() -> ExitCode {
-    let played = match args::parse(std::env::args().skip(1)) {
-        Ok(Part::Storage(settings)) => runtime().and_then(|runtime| runtime.block_on(roles::storage::run(settings))),
-        Ok(Part::Supervisor(settings)) => actix::System::new().block_on(roles::supervisor::run(settings)),
-        Ok(Part::Help | Part::Story(_)) => Err("this is no part of a cluster".into()),
-        Err(problem) => Err(problem.into()),
+fn introduce(plan: &Plan, cluster: &Cluster) {
+    let port = plan.port.unwrap_or_default();
+    // As it was started: it may not be on the PATH.
+    let program = std::env::args().next().filter(|name| name.contains('/')).unwrap_or_else(|| "quorate".to_owned());
+    let built_in = |text: &str| if plan.command.is_empty() { text.replace("PATH", PATH) } else { String::new() };
+    let service = match plan.command.is_empty() {
+        true => format!("service quorate.blobs.v1.Blobs, metadata quorate-path={PATH}"),
+        false => "with your service and the metadata quorate-path=ANY-NAME".to_owned(),
     };
-    if let Err(error) = played {
-        note(&error.to_string());
-        return Exit::Wrong.into();
-    }
-    ExitCode::SUCCESS
+    say(&format!("\nWatch it:  http://127.0.0.1:{port}/"));
+    say(&format!("Break it:  {program} dev kill g1 · freeze g1 · slow g2 500ms · restart g1{}", built_in(" · writes")));
+    say(&format!("Ask it:    export QUORATE_SERVER={}", cluster.sockets.join(",")));
+    say(&format!("           {program} status · history{} · what-if g2 down", built_in(" · explain PATH")));
+    say(&format!("Call it:   gRPC at 127.0.0.1:{}, {service}", port + ROUTER_OFFSET));
+    say(&format!("Change it: {program} drain g2 · undrain g2 · balance{}", built_in(" · switchover PATH --to g3")));
+    say("Ctrl-C stops and removes everything.");
 }

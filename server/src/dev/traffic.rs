@@ -1,263 +1,153 @@
-//! A client that writes all the time, and keeps count of what was acknowledged.
+//! A client that writes through the routers all the time, and keeps count of what was acknowledged.
 
-use super::cluster::SharedStore;
-use crate::{
-    cli::client::Client,
-    cluster::{
-        Failure,
-        node::{NodeClient, applied},
-        proto::{Object, object_store_client::ObjectStoreClient},
-        until,
-        wire::VIRTUAL_STORAGE,
-    },
+use super::wait::Failure;
+use quorate::{fencing::Claim, rules::election::Primary};
+use quorate_blobs::proto::{Blob, GetRequest, ListRequest, blobs_client::BlobsClient};
+use quorate_server::model;
+use std::{
+    collections::HashSet,
+    fmt::Display,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
-use quorate::{
-    fencing::Claim,
-    rules::{
-        election::{Primary, Target},
-        ids::Storage,
-    },
-};
-use quorate_server::model::{self, Answer, Lookup, Node, Status, Verdict};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
-    sync::watch,
-    task::JoinHandle,
+    task::JoinSet,
     time::{Instant, sleep},
 };
-use tonic::{Request, metadata::MetadataValue, transport::Channel};
+use tonic::{
+    Request,
+    transport::{Channel, Endpoint},
+};
 
-/// The repository that is written to.
-pub(super) const PATH: &str = "group/busy.git";
 /// Pause between two writes.
 const PACE: Duration = Duration::from_millis(5);
-/// Maximum time for a write. A router waits for a new primary.
-const WRITE: Duration = Duration::from_secs(5);
-/// Maximum time to read all writes.
-const VERIFIED_WITHIN: Duration = Duration::from_secs(10);
-/// Time between two checks of which replicas have all writes.
-const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// Timeout of a call. A router waits for a new primary.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the client knows.
-#[derive(Debug, Clone, Default)]
+#[derive(Default)]
 struct Ledger {
-    /// The last acknowledged write. They are numbered from `first`, without gaps.
-    last: u64,
-    first: u64,
-    primary: Option<Storage>,
-    /// The storages that had all writes at the last check.
-    up_to_date: Vec<Storage>,
-    /// Number of these checks.
-    checks: u64,
-    /// What happened since the last report.
-    since: Since,
+    /// The writes below this number are acknowledged.
+    written: usize,
+    /// The node that took the last write.
+    primary: Option<String>,
+    recent: Recent,
 }
 
-/// What happened to the writes for a while.
-#[derive(Debug, Clone, Default)]
-struct Since {
-    acknowledged: u64,
-    /// Writes that were acknowledged at the second attempt, as after a change of the primary.
-    repeated: u64,
+/// What happened to the writes since this was last taken.
+#[derive(Default)]
+pub(super) struct Recent {
+    pub(super) acknowledged: u64,
+    /// Writes that were acknowledged at the second attempt, as after the loss of a router.
+    pub(super) retried: u64,
     /// Writes that needed more attempts.
-    failed: u64,
+    pub(super) failed: u64,
     /// The longest time without an acknowledged write.
-    longest: Duration,
+    pub(super) longest_gap: Duration,
 }
 
 pub(super) struct Traffic {
-    ledger: watch::Receiver<Ledger>,
-    publish: Arc<watch::Sender<Ledger>>,
-    writer: Arc<Writer>,
-    /// `None`: the nodes have another service, to which only the user writes.
-    task: Option<JoinHandle<()>>,
-}
-
-impl Drop for Traffic {
-    fn drop(&mut self) {
-        self.task.iter().for_each(JoinHandle::abort);
-    }
+    pub(super) path: String,
+    routers: Vec<BlobsClient<Channel>>,
+    ledger: Arc<Mutex<Ledger>>,
+    _writer: JoinSet<()>,
 }
 
 impl Traffic {
-    pub(super) fn start(
-        client: Client,
-        routers: Vec<Channel>,
-        store: SharedStore,
-        nodes: BTreeMap<Storage, NodeClient>,
-    ) -> Traffic {
-        let (publish, ledger) = watch::channel(Ledger::default());
-        let writer = Arc::new(Writer { client, routers, store, nodes });
-        let publish = Arc::new(publish);
-        let task = Some(tokio::spawn(write(Arc::clone(&writer), Arc::clone(&publish))));
-        Traffic { ledger, publish, writer, task }
+    pub(super) fn start(path: &str, router_ports: &[u16]) -> Result<Traffic, Failure> {
+        let routers: Vec<_> =
+            router_ports.iter().map(|port| client(format!("127.0.0.1:{port}"))).collect::<Result<_, _>>()?;
+        let (ledger, mut writer) = (Arc::default(), JoinSet::new());
+        writer.spawn(write(path.to_owned(), routers.clone(), Arc::clone(&ledger)));
+        Ok(Traffic { path: path.to_owned(), routers, ledger, _writer: writer })
     }
 
-    /// No writes. Only the supervisors are asked.
-    pub(super) fn none(client: Client, store: SharedStore) -> Traffic {
-        let (publish, ledger) = watch::channel(Ledger::default());
-        let writer = Arc::new(Writer { client, routers: Vec::new(), store, nodes: BTreeMap::new() });
-        Traffic { ledger, publish: Arc::new(publish), writer, task: None }
-    }
-
-    pub(super) fn is_writing(&self) -> bool {
-        self.task.is_some()
-    }
-
-    /// Waits until the first write was acknowledged.
-    pub(super) async fn begun(&self) -> Result<(), Failure> {
-        self.ledger.clone().wait_for(|ledger| ledger.primary.is_some()).await?;
-        Ok(())
+    pub(super) fn written(&self) -> usize {
+        lock(&self.ledger).written
     }
 
     /// The node that took the last write.
-    pub(super) fn primary(&self) -> Option<Storage> {
-        self.ledger.borrow().primary.clone()
+    pub(super) fn primary(&self) -> Result<String, Failure> {
+        lock(&self.ledger).primary.clone().ok_or_else(|| "no write was acknowledged".into())
     }
 
-    /// Waits until a write was acknowledged under another primary.
-    pub(super) async fn moved_from(&self, storage: &Storage) -> Result<Storage, Failure> {
-        let mut ledger = self.ledger.clone();
-        let moved = ledger.wait_for(|ledger| ledger.primary.as_ref().is_some_and(|primary| primary != storage)).await?;
-        Ok(moved.primary.clone().ok_or("there is no primary")?)
+    /// The node that took the last write, unless it is this one.
+    pub(super) fn successor_of(&self, old: &str) -> Result<String, Failure> {
+        Some(self.primary()?).filter(|new| new != old).ok_or_else(|| format!("{old} took the last write").into())
     }
 
-    /// Waits until the quorum has this verdict about a node.
-    pub(super) async fn judged(&self, storage: &Storage, verdict: Verdict) -> Result<(), Failure> {
-        loop {
-            let answer = self.writer.client.get(&format!("nodes/{storage}")).await.map_err(|trouble| trouble.text)?;
-            let answer: Answer<Vec<Node>> = serde_json::from_slice(&answer)?;
-            if answer.data.iter().all(|node| node.verdict == verdict) {
-                return Ok(());
-            }
-            sleep(PACE).await;
+    pub(super) fn take_recent(&self) -> Recent {
+        std::mem::take(&mut lock(&self.ledger).recent)
+    }
+
+    /// Reads an acknowledged write through a router. Returns whether it is right.
+    pub(super) async fn read(&self, number: usize) -> Result<bool, Failure> {
+        let mut router = self.routers[number % self.routers.len()].clone();
+        Ok(*router.get(routed(&self.path, GetRequest { key: blob(number).key })?).await?.get_ref() == blob(number))
+    }
+
+    /// Reads everything from a node. Returns the number of acknowledged writes, and of those that are missing or wrong.
+    pub(super) async fn verify(&self, node: SocketAddr, under: &model::Primary) -> Result<(usize, usize), Failure> {
+        let (written, mut held) = (self.written(), HashSet::new());
+        let mut blobs = client(node)?.list(fenced(under, ListRequest {})?).await?.into_inner();
+        while let Some(found) = blobs.message().await? {
+            held.insert(found);
         }
-    }
-
-    /// Fails until a supervisor has counted this many repositories.
-    pub(super) async fn counted(&self, many: u64) -> Result<(), Failure> {
-        let answer = self.writer.client.get("status").await.map_err(|trouble| trouble.text)?;
-        let answer: Answer<Status> = serde_json::from_slice(&answer)?;
-        let total = answer.data.repositories.map_or(0, |repositories| repositories.total);
-        if total > many { Ok(()) } else { Err(format!("{total} are counted").into()) }
-    }
-
-    /// What happened to the writes since the last report.
-    pub(super) async fn report(&self) -> Result<String, Failure> {
-        if !self.is_writing() {
-            return Err("the nodes are your own, so only your clients know about writes".into());
-        }
-        let mut since = Since::default();
-        self.publish.send_modify(|ledger| since = std::mem::take(&mut ledger.since));
-        // A primary that has just changed may have to adopt the state first.
-        let verified = until(VERIFIED_WITHIN, "all writes are read", || async {
-            self.verify(&self.primary().ok_or("nothing was written yet")?).await
-        });
-        let (_, lost) = verified.await?;
-        let Since { acknowledged, repeated, failed, longest } = since;
-        let longest = longest.as_millis();
-        Ok(format!(
-            "{acknowledged} writes acknowledged, {lost} lost, {repeated} repeated once, {failed} failed; longest pause {longest} ms"
-        ))
-    }
-
-    /// Waits until this node has all writes.
-    pub(super) async fn caught_up(&self, storage: &Storage) -> Result<(), Failure> {
-        self.judged(storage, Verdict::Healthy).await?;
-        let mut ledger = self.ledger.clone();
-        // The check in progress may have begun before.
-        let later = ledger.borrow().checks + 2;
-        ledger.wait_for(|ledger| ledger.checks >= later && ledger.up_to_date.contains(storage)).await?;
-        Ok(())
-    }
-
-    /// Reads everything from a node. Returns the number of acknowledged writes, and of those that are missing.
-    pub(super) async fn verify(&self, storage: &Storage) -> Result<(u64, u64), Failure> {
-        let Ledger { first, last, .. } = self.ledger.borrow().clone();
-        let claim = Claim::of(&self.writer.lookup(true).await?)?;
-        let held = self.writer.nodes.get(storage).ok_or("there is no such node")?.everything(&claim).await?;
-        let lost = (first..=last).filter(|number| held.get(number) != Some(&object(*number))).count();
-        Ok((last.saturating_sub(first) + 1, u64::try_from(lost)?))
+        Ok((written, (0..written).filter(|number| !held.contains(&blob(*number))).count()))
     }
 }
 
-fn object(number: u64) -> Vec<u8> {
-    format!("write {number}").into_bytes()
+/// Overwrites the first blob on one node, past the routers, as a client would that has missed a failover.
+pub(super) async fn write_directly(node: SocketAddr, under: &model::Primary) -> Result<(), Failure> {
+    let mut request = fenced(under, Blob { data: b"stale".into(), ..blob(0) })?;
+    request.metadata_mut().insert("quorate-copies", 1.into());
+    Ok(client(node)?.put(request).await.map(drop)?)
 }
 
-struct Writer {
-    client: Client,
-    /// The router of each supervisor.
-    routers: Vec<Channel>,
-    store: SharedStore,
-    nodes: BTreeMap<Storage, NodeClient>,
-}
-
-impl Writer {
-    /// `latest`: the supervisor may not have heard of the new primary yet.
-    async fn lookup(&self, latest: bool) -> Result<Primary, Failure> {
-        let virtual_storage = Some(VIRTUAL_STORAGE.to_owned());
-        let wanted = Lookup { id: None, virtual_storage, path: Some(PATH.to_owned()), latest };
-        let answer = self.client.post("lookup", &wanted).await.map_err(|trouble| trouble.text)?;
-        let answer: Answer<model::Primary> = serde_json::from_slice(&answer)?;
-        Ok(Primary::try_from(&answer.data)?)
-    }
-
-    /// Writes through a router, which returns when the write counts. Returns the primary.
-    async fn write(&self, number: u64, attempt: u32) -> Result<Storage, Failure> {
-        let turn = usize::try_from(attempt)?.checked_rem(self.routers.len()).unwrap_or(0);
-        let router = self.routers.get(turn).ok_or("there is no router")?.clone();
-        let mut request = Request::new(Object { number, data: object(number) });
-        request.metadata_mut().insert("quorate-path", MetadataValue::from_static(PATH));
-        request.set_timeout(WRITE);
-        let reply = ObjectStoreClient::new(router).put(request).await?;
-        Ok(applied(&reply).first().ok_or("no storage applied the write")?.parse()?)
-    }
-
-    /// The storages that have all writes.
-    async fn up_to_date(&self) -> Result<Vec<Storage>, Failure> {
-        let target = Target::Path(VIRTUAL_STORAGE.parse()?, PATH.parse()?);
-        let known = self.store.up_to_date(&target).await?.ok_or("the repository is missing")?;
-        Ok(known.storages.iter().cloned().collect())
-    }
-}
-
-async fn write(writer: Arc<Writer>, ledger: Arc<watch::Sender<Ledger>>) {
-    // Above the numbers of earlier runs in the same database.
-    let first = quorate_now();
-    let (mut number, mut checked) = (first, Instant::now());
-    let (mut attempts, mut last) = (0_u32, Instant::now());
+async fn write(path: String, mut routers: Vec<BlobsClient<Channel>>, ledger: Arc<Mutex<Ledger>>) {
+    let (mut number, mut failures, mut last, count) = (0, 0, Instant::now(), routers.len());
     loop {
-        // A failed write is repeated under the same number, which leaves the same data.
-        attempts += 1;
-        if let Ok(primary) = writer.write(number, attempts - 1).await {
-            ledger.send_modify(|ledger| {
-                (ledger.first, ledger.last, ledger.primary) = (first, number, Some(primary));
-                let since = &mut ledger.since;
-                since.acknowledged += 1;
-                since.repeated += u64::from(attempts == 2);
-                since.failed += u64::from(attempts > 2);
-                since.longest = since.longest.max(last.elapsed());
-            });
-            (number, attempts, last) = (number + 1, 0, Instant::now());
-        } else if attempts == 1 {
-            // The primary may just have changed.
-            continue;
-        }
-        if checked.elapsed() >= CHECK_EVERY {
-            if let Ok(up_to_date) = writer.up_to_date().await {
-                ledger.send_modify(|ledger| {
-                    ledger.up_to_date = up_to_date;
-                    ledger.checks += 1;
-                });
-            }
-            checked = Instant::now();
+        // A failed write is retried at the next router under the same key, which leaves the same data.
+        let put = async { Ok::<_, Failure>(routers[failures % count].put(routed(&path, blob(number))?).await?) };
+        if let Ok(reply) = put.await {
+            let applied = reply.metadata().get("quorate-applied").and_then(|names| names.to_str().ok());
+            let Ledger { written, primary, recent } = &mut *lock(&ledger);
+            (*written, *primary) = (number + 1, applied.and_then(|names| names.split(',').next()).map(str::to_owned));
+            recent.acknowledged += 1;
+            recent.retried += u64::from(failures == 1);
+            recent.failed += u64::from(failures > 1);
+            recent.longest_gap = recent.longest_gap.max(last.elapsed());
+            (number, failures, last) = (number + 1, 0, Instant::now());
+        } else {
+            failures += 1;
         }
         sleep(PACE).await;
     }
 }
 
-/// A number that grows from run to run.
-fn quorate_now() -> u64 {
-    crate::cluster::clock::now_us()
+fn blob(number: usize) -> Blob {
+    Blob { key: format!("write-{number}"), data: number.to_string().into_bytes() }
+}
+
+fn client(address: impl Display) -> Result<BlobsClient<Channel>, Failure> {
+    Ok(BlobsClient::new(Endpoint::from_shared(format!("http://{address}"))?.connect_lazy()))
+}
+
+fn routed<T>(path: &str, message: T) -> Result<Request<T>, Failure> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("quorate-path", path.parse()?);
+    request.set_timeout(TIMEOUT);
+    Ok(request)
+}
+
+fn fenced<T>(under: &model::Primary, message: T) -> Result<Request<T>, Failure> {
+    let mut request = Request::new(message);
+    Claim::of(&Primary::try_from(under)?)?.attach(request.metadata_mut());
+    request.set_timeout(TIMEOUT);
+    Ok(request)
+}
+
+fn lock(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
+    ledger.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! Fields that were added to answers whose types are fixed. In an answer all stand side by side.
+//! Fields that were added to answers whose types are fixed. In a response all stand side by side.
 
 use super::{AssumedQuorum, AvailabilityCounts, Change, Node, Status, Verdict};
 use serde::{Deserialize, Serialize};

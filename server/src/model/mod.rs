@@ -1,4 +1,4 @@
-//! The answers of the API. The command line and the page read the same ones.
+//! The responses of the API. The command line and the page read the same ones.
 //!
 //! Within one `v` fields are added, never changed or removed. Durations are in milliseconds. Names of repositories, nodes
 //! and supervisors, reasons and errors are users' text: escape them wherever they are shown.
@@ -19,43 +19,41 @@ pub use availability::{
 pub use copies::{CopyAttempts, ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, ReplicaRemoval};
 pub use import::{FullImport, FullNewRepository, Import, ImportReport, NewRepository, RefusedRepository};
 pub use repositories::{
-    Acknowledged, Acknowledgement, Explanation, Failure, FullFailure, Primary, PrimaryChange, Replica, Repository,
-    RepositoryList, RepositoryPage, RepositoryState, UpToDateReplica,
+    Acknowledged, Acknowledgement, Explanation, Failure, FullFailure, Lookup, Primary, PrimaryChange, Replica,
+    Repository, RepositoryList, RepositoryPage, RepositoryState, UpToDateReplica,
 };
 pub use zones::{NodeZone, ZoneOperation, ZoneRequest};
-
-pub use crate::api::target::Lookup;
 
 use crate::operations::OperationRecord;
 use quorate_router::RouterStatus;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The version of all answers.
+/// The version of all responses.
 pub const VERSION: u32 = 1;
 
-/// Every answer, with its origin.
+/// Every response, with its origin.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Answer<T> {
     /// The version of the format, 1.
     pub v: u32,
-    /// The supervisor that answered.
+    /// The supervisor that responded.
     pub from: String,
-    /// Where the answer comes from.
+    /// Where the response comes from.
     pub source: Source,
-    /// Age of the votes in the answer. Counts of repositories have an age of their own.
+    /// Age of the votes in the response. Counts of repositories have an age of their own.
     pub age_ms: u64,
-    /// The answer.
+    /// The response.
     pub data: T,
 }
 
-/// Where an answer comes from.
+/// Where a response comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
     /// The supervisor's memory.
     Memory,
-    /// The database, read for this answer.
+    /// The database, read for this response.
     Database,
     /// The supervisor's memory while the database does not answer: changes since then are missing.
     Failsafe,
@@ -155,7 +153,7 @@ pub struct Node {
     pub since_ms: Option<u64>,
     /// The votes about the node, by supervisor.
     pub votes: Vec<Vote>,
-    /// Results of this supervisor's last probes, oldest first. `true`: the node answered.
+    /// Results of this supervisor's last probes, oldest first. `true`: the node responded.
     pub probes: Vec<bool>,
     /// Number of repositories whose primary it is; `null` until they have been counted.
     pub primaries: Option<u64>,
@@ -222,7 +220,7 @@ pub enum SupervisorState {
 /// The database, as this supervisor sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Database {
-    /// Whether it answers.
+    /// Whether it responds.
     pub answers: bool,
     /// Duration of the last read; `null` if it failed.
     pub latency_ms: Option<u64>,
@@ -232,7 +230,7 @@ pub struct Database {
     pub stale: bool,
 }
 
-/// An [`Overview`], whose fields are fixed, with the fields that were added since. In an answer all stand side by side.
+/// An [`Overview`], whose fields are fixed, with the fields that were added since. In a response all stand side by side.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct FullOverview {
@@ -248,7 +246,7 @@ pub struct FullOverview {
     /// A forgotten transaction that makes the database slower; `null`: none is known.
     #[serde(default)]
     pub vacuum_blocker: Option<String>,
-    /// What waits in the router of the supervisor that answered; `null`: it has none.
+    /// What waits in the router of the supervisor that responded; `null`: it has none.
     #[serde(default)]
     pub router: Option<RouterStatus>,
     /// The name that operators gave the cluster; `null`: none.
@@ -286,7 +284,7 @@ pub struct ClusterChange {
     /// Storage name of the node, or of the new primary. Without it a repository has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<String>,
-    /// Of a node: the new verdict. End your calls to one that is `unhealthy`: it may never answer them.
+    /// Of a node: the new verdict. End your calls to one that is `unhealthy`: it may never respond to them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
     /// Of a primary: the repository's id.

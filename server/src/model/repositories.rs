@@ -6,6 +6,21 @@ use serde::{Deserialize, Serialize};
 use std::{fmt::Display, str::FromStr};
 use utoipa::ToSchema;
 
+/// Which repository: its id, or its virtual storage and path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Lookup {
+    /// The repository's id.
+    pub id: Option<i64>,
+    /// Its virtual storage. Can be left out if there is only one.
+    pub virtual_storage: Option<String>,
+    /// Its path.
+    pub path: Option<String>,
+    /// Reads the database instead of the cache, after a write was refused because of its epoch.
+    #[serde(default)]
+    pub latest: bool,
+}
+
 /// A repository's primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Primary {
@@ -47,7 +62,7 @@ pub struct Acknowledgement {
     pub acknowledged: Vec<String>,
 }
 
-/// A write that counts.
+/// An acknowledged write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Acknowledged {
     /// The repository's generation after the write.
@@ -178,7 +193,7 @@ pub struct Failure {
     pub retryable: bool,
 }
 
-/// A [`Failure`], whose fields are fixed, with the fields that were added since. In an answer all stand side by side.
+/// A [`Failure`], whose fields are fixed, with the fields that were added since. In a response all stand side by side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct FullFailure {
@@ -188,7 +203,7 @@ pub struct FullFailure {
     /// What is wrong, as one word that never changes, such as `stale_epoch`.
     #[serde(default)]
     pub code: String,
-    /// With `stale_epoch`: the primary to which the write can be repeated.
+    /// With `stale_epoch`: the primary to which the write can be retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub primary: Option<Primary>,
 }

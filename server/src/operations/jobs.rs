@@ -28,8 +28,10 @@ const NICE: i32 = 5;
 
 /// How long an operation is repeated while the database fails or primaries cannot be changed.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// First and longest pause between two attempts.
-const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// The first pause between two attempts.
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+/// The longest.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// The state of an operation.
 #[derive(Debug, Clone)]
@@ -41,7 +43,7 @@ pub(crate) enum Progress {
     Ended(Result<OperationReport, Refusal>),
 }
 
-type Running = BTreeMap<String, (Request, watch::Receiver<Progress>)>;
+type Running = BTreeMap<String, (serde_json::Value, watch::Receiver<Progress>)>;
 
 /// The result of an operation as it is stored: the same request gets the same answer again.
 #[derive(Debug, Serialize, Deserialize)]
@@ -72,30 +74,31 @@ impl Jobs {
         supervisor: Supervisor<C>,
         id: String,
         caller: Caller,
-        request: Request,
+        request: impl Request,
         expect: Option<Epoch>,
     ) -> Result<watch::Receiver<Progress>, Refusal> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let fields = serde_json::json!(request);
         if let Some((known, progress)) = running.get(&id) {
-            return if *known == request { Ok(progress.clone()) } else { Err(key_in_use()) };
+            return if *known == fields { Ok(progress.clone()) } else { Err(key_in_use()) };
         }
         if running.len() >= RUNNING_MAX {
             return Err(Refusal::busy());
         }
         let (publish, progress) = watch::channel(Progress::Running(String::new()));
-        running.insert(id.clone(), (request.clone(), progress.clone()));
+        running.insert(id.clone(), (fields, progress.clone()));
         let (jobs, observer) = (Arc::clone(&self.running), self.observer.clone());
         self.thread.spawn(async move {
             let publish = Arc::new(publish);
             let context = || Context {
                 supervisor: supervisor.clone(),
                 actor: caller.name.clone(),
-                reason: request.reason().unwrap_or_default().to_owned(),
+                reason: request.terms().reason.unwrap_or_default().to_owned(),
                 expect,
                 progress: Some(Arc::clone(&publish)),
             };
             // Record the failure before giving up, or others wait for this supervisor.
-            let (began, mut pause) = (Instant::now(), RETRY.0);
+            let (began, mut pause) = (Instant::now(), BACKOFF_MIN);
             let ended = loop {
                 let refusal = match carry_out(context(), &id, &request).await {
                     Err(refusal) if refusal.is_retryable() && supervisor.ended().is_none() => refusal,
@@ -106,7 +109,7 @@ impl Jobs {
                     break Err(give_up(&supervisor, &id, &refusal).await);
                 }
                 sleep(pause).await;
-                pause = (pause * 2).min(RETRY.1);
+                pause = (pause * 2).min(BACKOFF_MAX);
             };
             observer.set_changed();
             publish.send_replace(Progress::Ended(ended));
@@ -125,7 +128,7 @@ fn key_in_use() -> Refusal {
 async fn carry_out<C: Clone + Send + Sync + 'static>(
     context: Context<C>,
     id: &str,
-    request: &Request,
+    request: &impl Request,
 ) -> Result<OperationReport, Refusal> {
     let supervisor = context.supervisor.clone();
     let name = supervisor.config().name.clone().ok_or(Error::Stopped)?;
@@ -133,7 +136,7 @@ async fn carry_out<C: Clone + Send + Sync + 'static>(
         id: id.to_owned(),
         actor: context.actor.clone(),
         supervisor: name.clone(),
-        request: request.recorded().map_err(Refusal::invalid)?,
+        request: request.recorded(),
         reason: context.reason.clone(),
     };
     if let Some(known) = supervisor.operation_begin(&new).await? {
@@ -187,7 +190,7 @@ async fn give_up<C: Clone + Send + Sync + 'static>(supervisor: &Supervisor<C>, i
     let error = format!("given up after {} s: {why}", PATIENCE.as_secs());
     let stored = serde_json::to_string(&Stored::Refused(status, error.clone())).unwrap_or_default();
     while supervisor.operation_end(id, &stored).await.is_err() && supervisor.ended().is_none() {
-        sleep(RETRY.1).await;
+        sleep(BACKOFF_MAX).await;
     }
     Refusal::stored(status, error)
 }

@@ -18,7 +18,12 @@ pub(crate) use repositories::is_recorded_from;
 pub(crate) use requests::Request;
 pub(crate) use zones::no_zone;
 
-use crate::{access::Role, model::Lookup};
+use crate::{
+    access::Role,
+    api::mount,
+    model::{Lookup, ReplicaRemoval, ZoneRequest},
+};
+use actix_web::web::ServiceConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -150,16 +155,10 @@ const REASON_MAX: usize = 1_000;
 /// Maximum length of a request, in bytes of JSON. It is recorded as a whole.
 const REQUEST_MAX: usize = 16 * 1_024;
 
-impl OperationRequest {
-    /// Checks what can be known without the cluster. The error says what is allowed.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        if self.expect.is_some() && !self.operation.is_of_one_repository() {
-            return Err(
-                "expect is not allowed here: it is for operations on one repository, which has an epoch".to_owned()
-            );
-        }
-        check_texts(self, self.reason.as_deref())
-    }
+/// Mounts each request beside [`OperationRequest`] under its path.
+pub(crate) fn routes<C: Clone + Send + Sync + 'static>(api: &mut ServiceConfig) {
+    mount::<C, ReplicaRemoval>(api, "/removals");
+    mount::<C, ZoneRequest>(api, "/zones");
 }
 
 /// Checks that a request and its reason can be recorded. The error says what is allowed.
@@ -188,7 +187,7 @@ fn has_nul(value: &Value) -> bool {
     }
 }
 
-/// The answer to a request to change something.
+/// The response to a request to change something.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 pub struct OperationReport {
     /// The id of the operation, from the header `Idempotency-Key`.
@@ -215,7 +214,7 @@ pub struct OperationReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum OperationState {
-    /// Nothing was changed: this is the answer to `dry_run`.
+    /// Nothing was changed: this is the response to `dry_run`.
     #[default]
     Planned,
     /// It goes on. The same request with the same key returns its progress.

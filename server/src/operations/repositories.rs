@@ -26,11 +26,15 @@ pub(super) async fn replication_factor<C: Clone + Send + Sync + 'static>(
     factor: u32,
 ) -> Result<Prepared, Refusal> {
     let target = repository.target(&context.supervisor)?;
-    context.check_epoch(&context.supervisor.repository(&target).await?.facts)?;
+    let facts = context.supervisor.repository(&target).await?.facts;
+    context.check_epoch(&facts)?;
     let supervisor = context.supervisor;
-    let before = supervisor.assignments(&target).await?;
+    // Removed nodes count, because the change ends their assignments.
+    let mut before = supervisor.assignments(&target).await?;
+    let configured = before.len();
+    before.extend(facts.assignments.into_iter().filter(|_| !supervisor.takes_unfenced()));
     let copies = |of: &BTreeSet<Storage>| format!("{} ({})", of.len(), names(of));
-    if usize::try_from(factor) == Ok(before.len()) {
+    if usize::try_from(factor) == Ok(before.len()) && before.len() == configured {
         return Ok(Prepared::nothing(format!("The replication factor is {} already.", copies(&before))));
     }
     let text = format!("The replication factor changes from {} to {factor}.", copies(&before));

@@ -1,90 +1,67 @@
-//! What can be asked for: operations, whose list is fixed since the first release, and later requests.
+//! What every operation has. A new one is a type with this trait and a path of its own, because [`Operation`](super::Operation) is released
+//! and cannot get variants.
 
 use super::{
     OperationRequest, check_texts,
-    history::repository,
     jobs::{Context, Prepared, prepare},
-    removal, zones,
 };
-use crate::{
-    access::Role,
-    api::Refusal,
-    model::{ReplicaRemoval, ZoneRequest},
-    words::quoted,
-};
+use crate::{access::Role, api::Refusal};
+use serde::{Serialize, de::DeserializeOwned};
 
-/// A request that is planned, carried out once for each id, and recorded.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Request {
-    Operation(OperationRequest),
-    Removal(ReplicaRemoval),
-    Zone(ZoneRequest),
+/// The fields that all requests share.
+pub(crate) struct Terms<'a> {
+    pub(crate) reason: Option<&'a str>,
+    /// The epoch that the repository must still have.
+    pub(crate) expect: Option<&'a str>,
+    pub(crate) dry_run: bool,
 }
 
-impl Request {
+/// A request that is planned, carried out once for each idempotency key, and recorded.
+pub(crate) trait Request: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The role that it needs.
-    pub(crate) fn role(&self) -> Role {
-        match self {
-            Request::Operation(request) => request.operation.role(),
-            Request::Removal(_) => Role::Admin,
-            Request::Zone(_) => Role::Operator,
-        }
-    }
+    fn role(&self) -> Role;
 
-    pub(crate) fn reason(&self) -> Option<&str> {
-        match self {
-            Request::Operation(request) => request.reason.as_deref(),
-            Request::Removal(removal) => removal.reason.as_deref(),
-            Request::Zone(request) => request.reason.as_deref(),
-        }
-    }
+    fn terms(&self) -> Terms<'_>;
 
-    pub(crate) fn expect(&self) -> Option<&str> {
-        match self {
-            Request::Operation(request) => request.expect.as_deref(),
-            Request::Removal(removal) => removal.expect.as_deref(),
-            Request::Zone(_) => None,
-        }
-    }
-
-    pub(crate) fn is_dry_run(&self) -> bool {
-        match self {
-            Request::Operation(request) => request.dry_run,
-            Request::Removal(removal) => removal.dry_run,
-            Request::Zone(request) => request.dry_run,
-        }
-    }
+    /// The request as the history stores it: as a command, which supervisors of earlier versions show unchanged.
+    fn recorded(&self) -> String;
 
     /// Checks what can be known without the cluster. The error says what is allowed.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        match self {
-            Request::Operation(request) => request.check(),
-            Request::Removal(removal) => check_texts(removal, removal.reason.as_deref()),
-            Request::Zone(request) => check_texts(request, request.reason.as_deref()),
-        }
+    fn check(&self) -> Result<(), String> {
+        check_texts(self, self.terms().reason)
     }
 
-    /// The request as it is recorded. Supervisors of earlier versions show a text that is no operation as it is.
-    pub(super) fn recorded(&self) -> Result<String, serde_json::Error> {
-        match self {
-            Request::Operation(request) => serde_json::to_string(request),
-            Request::Removal(ReplicaRemoval { repository: of, node, record_only, .. }) => {
-                let only = if *record_only { " --record-only" } else { "" };
-                Ok(format!("repo remove-replica {} --node {}{only}", repository(of), quoted(node)))
-            }
-            Request::Zone(request) => Ok(request.operation.command()),
-        }
-    }
-
-    /// Checks the request, and returns what it would do. Changes nothing.
-    pub(crate) async fn prepare<C: Clone + Send + Sync + 'static>(
+    /// Checks the request against the cluster, and returns its plan and its work. Changes nothing.
+    fn prepare<C: Clone + Send + Sync + 'static>(
         self,
         context: Context<C>,
-    ) -> Result<Prepared, Refusal> {
-        match self {
-            Request::Operation(request) => prepare(context, request.operation).await,
-            Request::Removal(wanted) => removal::prepare(context, &wanted).await,
-            Request::Zone(wanted) => zones::prepare(context, &wanted.operation).await,
+    ) -> impl Future<Output = Result<Prepared, Refusal>> + Send;
+}
+
+impl Request for OperationRequest {
+    fn role(&self) -> Role {
+        self.operation.role()
+    }
+
+    fn terms(&self) -> Terms<'_> {
+        Terms { reason: self.reason.as_deref(), expect: self.expect.as_deref(), dry_run: self.dry_run }
+    }
+
+    fn recorded(&self) -> String {
+        // Cannot fail: all keys are text.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    fn check(&self) -> Result<(), String> {
+        if self.expect.is_some() && !self.operation.is_of_one_repository() {
+            return Err(
+                "expect is not allowed here: it is for operations on one repository, which has an epoch".to_owned()
+            );
         }
+        check_texts(self, self.reason.as_deref())
+    }
+
+    async fn prepare<C: Clone + Send + Sync + 'static>(self, context: Context<C>) -> Result<Prepared, Refusal> {
+        prepare(context, self.operation).await
     }
 }

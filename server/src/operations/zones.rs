@@ -3,10 +3,12 @@
 use super::{
     drain::{Drained, drain_all, undrain_all},
     jobs::{Context, Prepared, done, parsed},
+    requests::{Request, Terms},
 };
 use crate::{
+    access::Role,
     api::{Refusal, target},
-    model::ZoneOperation,
+    model::{ZoneOperation, ZoneRequest},
     words::{quoted, short_duration},
 };
 use quorate::{
@@ -17,10 +19,21 @@ use quorate::{
     },
 };
 
-impl ZoneOperation {
-    /// The operation as it is typed.
-    pub(super) fn command(&self) -> String {
-        match self {
+impl Request for ZoneRequest {
+    fn role(&self) -> Role {
+        Role::Operator
+    }
+
+    fn terms(&self) -> Terms<'_> {
+        Terms { reason: self.reason.as_deref(), expect: None, dry_run: self.dry_run }
+    }
+
+    async fn prepare<C: Clone + Send + Sync + 'static>(self, context: Context<C>) -> Result<Prepared, Refusal> {
+        prepare(context, &self.operation).await
+    }
+
+    fn recorded(&self) -> String {
+        match &self.operation {
             ZoneOperation::Assign { node, virtual_storage, zone } => {
                 let zone = zone.as_ref().map_or_else(|| "--none".to_owned(), |zone| quoted(zone));
                 let within = virtual_storage.as_ref().map(|name| format!(" --virtual-storage {}", quoted(name)));
@@ -58,7 +71,7 @@ pub(crate) fn no_zone<'a>(zone: &str, known: impl Iterator<Item = &'a Zone>) -> 
     Refusal::missing(format!("zone {zone:?} has no node: {known}"))
 }
 
-pub(super) async fn prepare<C: Clone + Send + Sync + 'static>(
+async fn prepare<C: Clone + Send + Sync + 'static>(
     context: Context<C>,
     operation: &ZoneOperation,
 ) -> Result<Prepared, Refusal> {

@@ -100,6 +100,20 @@ async fn learners_and_unassigned_and_removed_replicas_are_neither_up_to_date_nor
 }
 
 #[actix_web::test]
+async fn the_replication_factor_of_the_remaining_nodes_ends_the_assignment_of_a_removed_one() {
+    let world = World::new().await;
+    let storages = ["g1", "g2", "g9"].map(|name| name.parse().unwrap());
+    let mut new = NewRepository::new("v".parse().unwrap(), "a".parse().unwrap(), storages.to_vec());
+    (new.primary, new.assignments) = (Some("g1".parse().unwrap()), storages.to_vec());
+    world.supervisor.repository_create(&new).await.unwrap();
+    let factor = json!({ "do": "replication-factor", "repository": { "path": "a" }, "factor": 2 });
+    assert_eq!(world.done("1", &factor).await["changes"], true);
+    let explained = world.get("/api/v1/explain?path=a").await["data"].take();
+    assert_eq!(explained["availability"]["wanted"], 2, "{explained}");
+    assert_eq!(world.done("2", &factor).await["changes"], false);
+}
+
+#[actix_web::test]
 async fn a_drain_does_not_release_a_node_that_a_write_quorum_depends_on() {
     let (world, _) = World::with_majority().await;
     let first = world.done("1", &drain("g3")).await;

@@ -16,7 +16,6 @@ use actix_web::{
 };
 use quorate::{
     Config, Ports, Supervisor,
-    config::{NodeConfig, VirtualStorageConfig},
     rules::{
         health::evidence::{Evidence, Hard},
         settings::Profile,
@@ -26,7 +25,7 @@ use quorate::{
         Meter,
         prometheus::{Prometheus, Registry},
     },
-    testing::{probe::ScriptedTransport, wait},
+    testing::{cluster, probe::ScriptedTransport, wait},
 };
 use quorate_server::{Api, Caller, Role};
 use serde_json::{Value, json};
@@ -53,9 +52,7 @@ impl World {
         let mut config = Config::new(Profile::Lan, "sqlite:unused");
         config.name = Some(name.parse().unwrap());
         config.heartbeat = Duration::from_millis(200);
-        let nodes = ["g1", "g2", "g3"].map(|name| NodeConfig::new(name.parse().unwrap(), format!("tcp://{name}:1")));
-        let cluster = VirtualStorageConfig::new("v".parse().unwrap());
-        config.virtual_storages = vec![VirtualStorageConfig { nodes: nodes.into(), ..cluster }];
+        config.virtual_storages = cluster::scripted(["g1", "g2", "g3"]);
         let mut registry = Registry::default();
         let meter = Meter::new(Prometheus::register(&mut registry));
         let ports = Ports::new(store, transport.clone()).metered(meter);

@@ -208,7 +208,7 @@ fn the_picture_in_the_readme_can_be_taken_anew() {
     browser.scheme("light");
     let taken = browser.call("Page.captureScreenshot", &json!({"format": "png"}));
     let taken = BASE64_STANDARD.decode(taken["data"].as_str().unwrap()).unwrap();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/page.png");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/images/page.png");
     if std::env::var_os("WRITE_DOCS").is_some() {
         std::fs::write(path, &taken).unwrap();
     }

@@ -4,7 +4,7 @@ use crate::process::{Cluster, PROGRAM, until};
 use std::{fs, thread};
 
 /// Waits until no replica waits for a copy, although the client writes all the time.
-fn up_to_date(cluster: &Cluster) {
+pub(crate) fn up_to_date(cluster: &Cluster) {
     until("all replicas are up to date", || {
         let (code, said, _) = cluster.ask(&["repo", "outdated"]);
         code == 0 && said == "No replica waits for a copy.\n"
@@ -72,7 +72,7 @@ fn other_nodes_than_the_built_in_ones_can_be_tried() {
     let (code, _, errors) = cluster.run(&["dev", "writes"]);
     assert!(code == 1 && errors.contains("your own"), "{errors}");
     let router = fs::read_to_string(cluster.folder().join("s1.toml")).unwrap();
-    assert!(router.contains("repeatable = [\"/my.Blobs/Put\"]") && router.contains("create = true"), "{router}");
+    assert!(router.contains("idempotent = [\"/my.Blobs/Put\"]") && router.contains("create = true"), "{router}");
     assert_eq!(cluster.interrupt(), Some(0));
 }
 

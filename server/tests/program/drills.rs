@@ -12,7 +12,7 @@ use std::{
 };
 
 /// Runs a command that must succeed.
-fn well(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(crate) fn well(cluster: &Cluster, arguments: &[&str]) -> String {
     let (code, said, errors) = cluster.ask(arguments);
     assert_eq!(code, 0, "{arguments:?}: {said}{errors}");
     said

@@ -4,11 +4,12 @@ mod copies;
 mod daily;
 mod drills;
 mod exit_codes;
+mod faults;
 mod hooks;
 mod import;
-use quorate_test_postgres as postgres;
 mod process;
 use quorate_test_postgres::server;
+mod story;
 mod surroundings;
 
 use process::{Node, Program, ask, run, until};
@@ -108,14 +109,6 @@ fn a_file_without_an_end_is_refused_at_once() {
 }
 
 #[test]
-fn another_process_of_the_same_name_ends_the_first_with_a_code_of_its_own() {
-    let first = Program::start("", &[]);
-    let second = first.successor();
-    assert_eq!(first.ended(), Some(6));
-    assert_eq!(second.stop(), Some(0));
-}
-
-#[test]
 fn wrong_configurations_end_at_once_with_every_problem() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("q.toml");
@@ -123,7 +116,7 @@ fn wrong_configurations_end_at_once_with_every_problem() {
     let path = file.to_str().unwrap();
     let (code, _, problems) = run(&["config", "check", path]);
     assert_eq!(code, 2);
-    assert!(problems.lines().any(|line| line.starts_with("server: ")), "each line begins with a key: {problems}");
+    assert!(problems.lines().any(|line| line.starts_with("server.port: ")), "each line begins with a key: {problems}");
     for word in ["name", "database.url", "virtual_storage", "server", "port"] {
         assert!(problems.contains(word), "{word}: {problems}");
     }

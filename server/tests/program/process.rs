@@ -195,6 +195,8 @@ pub(crate) struct Cluster {
     runtime: TempDir,
     /// The sockets of all supervisors, separated by commas.
     socket: String,
+    /// The port of the first page.
+    pub(crate) port: u16,
     /// Supervisors that a test started again.
     restarted: Vec<Child>,
 }
@@ -245,7 +247,7 @@ impl Cluster {
             child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
             panic!("the cluster did not start: {said}{errors}");
         };
-        Cluster { child, runtime, socket, restarted: Vec::new() }
+        Cluster { child, runtime, socket, port: port.unwrap(), restarted: Vec::new() }
     }
 
     pub(crate) fn run(&self, arguments: &[&str]) -> (i32, String, String) {
@@ -280,7 +282,10 @@ impl Cluster {
         self.process(name).is_some_and(|process| kill_process(process, Signal::KILL).is_ok())
     }
     pub(crate) fn kill_supervisor(&self, number: u32) {
-        kill_process(self.supervisor(number), Signal::KILL).unwrap();
+        self.signal_supervisor(number, Signal::KILL);
+    }
+    pub(crate) fn signal_supervisor(&self, number: u32, signal: Signal) {
+        kill_process(self.supervisor(number), signal).unwrap();
     }
     /// Stops it as a service manager does.
     pub(crate) fn stop_supervisor(&mut self, number: u32) {

@@ -1,8 +1,7 @@
-//! Compares the table of keys with the reference page, the example file and the cluster's settings.
+//! Compares the table of keys with the example file and the cluster's settings.
 
 use super::{every_key, variables};
 use crate::config::{
-    environment::PREFIX,
     key::{Key, Slot},
     table::{CLUSTER, ClusterDraft, Draft, FILE, NODE, NodeDraft},
     *,
@@ -35,7 +34,7 @@ fn the_example_is_valid_and_contains_every_key() {
         let line = line.strip_prefix("#").map_or(line, |rest| rest.strip_prefix(' ').unwrap_or("")).trim();
         if let Some(name) = line.strip_prefix('[') {
             section = name.trim_start_matches('[').trim_end_matches(']').to_owned();
-        } else if ["server", "router", "copier"].contains(&section.as_str()) {
+        } else if ["server", "server.token", "router", "copier"].contains(&section.as_str()) {
             // The program's own settings, which it tests.
         } else if let Some((key, _)) = line.split_once(" = ").filter(|(key, _)| !key.contains(' ')) {
             let path = if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
@@ -49,17 +48,6 @@ fn the_example_is_valid_and_contains_every_key() {
     }
     let missing: Vec<String> = every_key().into_iter().filter(|path| !seen.contains(path)).collect();
     assert_eq!(missing, Vec::<String>::new(), "keys missing in the example");
-}
-
-#[test]
-fn the_reference_page_matches_the_table() {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/configuration.md");
-    if std::env::var_os("WRITE_DOCS").is_some() {
-        std::fs::write(&path, reference()).unwrap();
-    }
-    let page = std::fs::read_to_string(&path).unwrap();
-    assert_eq!(page, reference(), "run `WRITE_DOCS=1 cargo test --lib config` and commit docs/configuration.md");
-    assert!(page.contains(PREFIX));
 }
 
 #[test]

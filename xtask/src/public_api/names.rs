@@ -21,6 +21,7 @@ const RE_EXPORTED: &[(&str, &str)] = &[
     ("prometheus_client::registry", "quorate::telemetry::prometheus"),
     ("quorate::rules::election::facts", "quorate::rules::election"),
     ("quorate::supervisor", "quorate"),
+    ("quorate_router::waiting", "quorate_router"),
     ("serde_core", "serde"),
     ("std::collections::btree::map", "std::collections"),
     ("std::collections::btree::set", "std::collections"),

@@ -1,103 +1,147 @@
-//! Measures failovers of real processes: storage nodes, supervisors and clients, on PostgreSQL and SQLite, with the
-//! write load of the example `failover`.
+//! Times failovers of the real thing: `quorate serve` with routers, nodes of the blob service, and a client that writes all the time.
 //!
-//! `cargo run --release -p quorate-benches --bin failover -- --help`
-//!
-//! The program starts itself again in the roles of the example. All times come from `CLOCK_MONOTONIC`, which all
-//! processes of a machine share.
+//! `cargo run --release -p quorate-benches --bin failover -- target/release/quorate --help`
 
-#![allow(clippy::multiple_crate_versions, reason = "of dependencies")]
-
-#[path = "../../../../examples/failover/args.rs"]
-#[allow(dead_code, reason = "the example uses the rest")]
-mod args;
-#[path = "../../../../examples/failover/cluster/mod.rs"]
-#[allow(dead_code, reason = "the example uses the rest")]
+mod client;
 mod cluster;
-#[path = "../../../../examples/failover/roles/mod.rs"]
-#[allow(dead_code, reason = "the example uses the rest")]
-mod roles;
-#[path = "../../../../examples/failover/story/traffic.rs"]
-#[allow(dead_code, reason = "the example uses the rest")]
-mod traffic;
-
-mod clients;
-mod faults;
 mod network;
-mod options;
-mod plot;
-mod report;
 mod server;
-mod stage;
-mod trial;
-mod upgrade;
 
-use args::Part;
-use cluster::Failure;
-use options::Options;
-use report::Report;
-use std::process::ExitCode;
+use clap::{Parser, ValueEnum};
+use client::Writer;
+use cluster::{Cluster, until};
+use futures_util::future::try_join_all;
+use quorate_benches::{
+    Result,
+    sample::{Samples, machine},
+};
+use rustix::process::Signal;
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+use tokio::time::sleep;
 
-fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    match play(words) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("failover: {error}");
-            ExitCode::from(2)
-        }
-    }
+/// Calls that begin within this time after a fault belong to it.
+const AFTERMATH: Duration = Duration::from_millis(200);
+
+/// Prints, for each fault, the milliseconds until every supervisor names a new primary, and the longest call of the client. Fails if an
+/// acknowledged write is lost.
+#[derive(Parser)]
+struct Options {
+    /// The binary `quorate`
+    program: PathBuf,
+    /// Trials of each fault
+    #[arg(long, default_value_t = 20)]
+    trials: usize,
+    #[arg(long, value_delimiter = ',', default_value = "kill,freeze,restart,switchover,supervisor,router")]
+    faults: Vec<Fault>,
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    supervisors: u16,
+    #[arg(long, default_value = "default", value_parser = ["default", "lan"])]
+    profile: String,
+    /// Use SQLite instead of a PostgreSQL server with fsync
+    #[arg(long)]
+    sqlite: bool,
+    /// Number of idle repositories
+    #[arg(long, default_value_t = 10_000)]
+    repositories: usize,
+    /// Start the supervisors from this earlier binary, and upgrade one before each of the first trials
+    #[arg(long, value_name = "PROGRAM")]
+    earlier: Option<PathBuf>,
 }
 
-fn play(words: Vec<String>) -> Result<bool, Failure> {
-    if words.first().is_some_and(|word| word == "storage" || word == "supervisor") {
-        match args::parse(words)? {
-            Part::Storage(settings) => runtime()?.block_on(roles::storage::run(settings))?,
-            Part::Supervisor(settings) => actix::System::new().block_on(roles::supervisor::run(settings))?,
-            Part::Help | Part::Story(_) => {}
-        }
-        return Ok(true);
-    }
-    if let [upgrade, earlier] = words.as_slice()
-        && upgrade == "upgrade"
-    {
-        for kind in quorate_benches::database::Kind::ALL {
-            runtime()?.block_on(upgrade::play(earlier.as_ref(), kind))?;
-        }
-        return Ok(true);
-    }
-    if let [clients, program, trials @ ..] = words.as_slice()
-        && clients == "clients"
-    {
-        let trials = trials.first().map_or(Ok(50), |trials| trials.parse())?;
-        runtime()?.block_on(clients::play(program.as_ref(), trials))?;
-        return Ok(true);
-    }
-    let Some(options) = Options::parse(words)? else {
-        println!("{}", options::HELP);
-        return Ok(true);
-    };
-    // One thread, because the kernel kills the child processes when the thread that started them ends.
-    let report = runtime()?.block_on(measure(&options))?;
-    report.write(&options)?;
-    println!("{}", report.markdown());
-    Ok(report.failed.is_empty())
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Fault {
+    /// SIGKILL of the primary
+    Kill,
+    /// SIGSTOP of the primary
+    Freeze,
+    /// The primary is killed and started again at once
+    Restart,
+    /// All packets to the primary are lost. Needs root and iproute2
+    Drop,
+    /// An operator moves the primary
+    Switchover,
+    /// SIGKILL of a supervisor that the client does not use
+    Supervisor,
+    /// SIGKILL of the supervisor whose router the client uses
+    Router,
+    /// PostgreSQL crashes and restarts
+    Database,
 }
 
-async fn measure(options: &Options) -> Result<Report, Failure> {
-    let mut report = Report::begin(options);
-    for &database in &options.databases {
-        for &supervisors in &options.supervisors {
-            for &profile in &options.profiles {
-                stage::play(options, database, supervisors, profile, &mut report).await?;
+// One thread, because the kernel kills the child processes when the thread that started them ends.
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let options = Options::parse();
+    let mut cluster = Cluster::start(&options).await?;
+    let writer = Writer::start(&cluster.routers)?;
+    println!("{}; {} trials of each fault; milliseconds, p50 / p99", machine(), options.trials);
+    println!("| fault | every supervisor names a new primary | longest call | failed calls |\n|---|---|---|---|");
+    for &fault in &options.faults {
+        let (mut elected, mut longest, mut failed) = (Samples::default(), Samples::default(), 0);
+        for _ in 0..options.trials {
+            cluster.upgrade_one().await?;
+            until("the cluster has recovered", async || cluster.recovered().await.and(writer.reaches_all())).await?;
+            let (primary, router) = (cluster.primary(0).await?, writer.router());
+            writer.take_calls();
+            let began = Instant::now();
+            let has_deposed = inflict(fault, &mut cluster, primary, router).await?;
+            if has_deposed {
+                let cluster = &cluster;
+                try_join_all((0..cluster.routers.len()).map(|supervisor| {
+                    until("there is a new primary", async move || {
+                        if cluster.primary(supervisor).await? == primary {
+                            Err("it is unchanged".into())
+                        } else {
+                            Ok(())
+                        }
+                    })
+                }))
+                .await?;
+                elected.push(began.elapsed());
             }
+            sleep(AFTERMATH).await;
+            until("writes go on", async || writer.has_written_since(began + AFTERMATH)).await?;
+            let calls = writer.take_calls();
+            longest.push(calls.longest);
+            failed += calls.failed;
+            writer.verify().await?;
+            cluster.heal(primary).await?;
         }
+        println!("| {fault:?} | {} | {} | {failed} |", cell(&elected), cell(&longest));
     }
-    report.end();
-    Ok(report)
+    println!("{} writes were acknowledged, and none is lost", writer.verify().await?);
+    Ok(())
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
+/// Returns whether the fault calls for another primary.
+async fn inflict(fault: Fault, cluster: &mut Cluster, primary: usize, router: usize) -> Result<bool> {
+    match fault {
+        Fault::Kill => cluster.nodes[primary].signal(Signal::KILL)?,
+        Fault::Freeze => cluster.nodes[primary].signal(Signal::STOP)?,
+        Fault::Restart => {
+            cluster.nodes[primary].signal(Signal::KILL)?;
+            cluster.nodes[primary].recover().await?;
+        }
+        Fault::Drop => cluster.drop_packets(primary)?,
+        Fault::Switchover => cluster.switchover((primary + 1) % cluster.nodes.len()).await?,
+        Fault::Supervisor | Fault::Router if cluster.routers.len() < 2 => {
+            return Err("it is the only supervisor".into());
+        }
+        Fault::Supervisor => cluster.supervisors[(router + 1) % cluster.routers.len()].signal(Signal::KILL)?,
+        Fault::Router => cluster.supervisors[router].signal(Signal::KILL)?,
+        Fault::Database => cluster.database.as_ref().ok_or("SQLite has no server to restart")?.restart().await?,
+    }
+    Ok(matches!(fault, Fault::Kill | Fault::Freeze | Fault::Drop | Fault::Switchover))
+}
+
+fn cell(samples: &Samples) -> String {
+    let summary = samples.summary();
+    if summary.count == 0 {
+        "-".to_owned()
+    } else {
+        format!("{:.1} / {:.1}", summary.median_us / 1e3, summary.p99_us / 1e3)
+    }
 }

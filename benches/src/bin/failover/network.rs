@@ -3,9 +3,11 @@
 //! Packets are lost because of a wrong entry in the ARP table, which sends them to a station that does not exist.
 //! Nothing is refused or reset, and no kernel module is needed, unlike with a packet filter or `netem`.
 
-use crate::cluster::{Failure, world::OUTSIDE};
+use quorate_benches::Error as Failure;
 use std::{net::Ipv4Addr, process::Command};
 
+/// The address of the first node. The others follow.
+pub(crate) const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 199, 0, 11);
 const NAME: &str = "quorate-bench";
 const HERE: &str = "quorate-b0";
 const THERE: &str = "quorate-b1";

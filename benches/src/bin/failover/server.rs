@@ -1,15 +1,10 @@
 //! A PostgreSQL server for one cluster, which can be restarted.
 
-use crate::cluster::{Failure, until};
-use quorate_benches::postgres;
+use quorate_benches::{Error as Failure, postgres};
 use std::{
     path::PathBuf,
     process::{Child, Command},
-    time::Duration,
 };
-
-/// A server without recovery work restarts within a second.
-const BACK_WITHIN: Duration = Duration::from_secs(30);
 
 pub(crate) struct Server {
     pub(crate) url: String,
@@ -42,10 +37,7 @@ impl Server {
         if !status.success() {
             return Err(format!("pg_ctl restart: {status}").into());
         }
-        until(BACK_WITHIN, "the server lets people in", || async {
-            Ok(tokio_postgres::connect(&self.url, tokio_postgres::NoTls).await.map(drop)?)
-        })
-        .await
+        Ok(())
     }
 }
 

@@ -57,7 +57,7 @@ fn name_operations(of: &str, types: &mut Value) {
     types[of]["discriminator"] = json!({ "propertyName": "do", "mapping": mapping });
 }
 
-/// The schema of a whole answer.
+/// The schema of a whole response.
 fn answer(route: &Route) -> Value {
     let data = match (route.answer.name, route.answer.is_list) {
         ("HistoryAnswer", _) => reference("History"),
@@ -65,13 +65,13 @@ fn answer(route: &Route) -> Value {
         (_, false) => reference(route.answer.data),
     };
     json!({
-        "description": format!("An answer with `{}`, and its origin.", route.answer.data),
+        "description": format!("A response with `{}`, and its origin.", route.answer.data),
         "type": "object", "required": ["v", "from", "source", "age_ms", "data"],
         "properties": {
             "v": { "type": "integer", "format": "int32", "description": "The version of the format, 1." },
-            "from": { "type": "string", "description": "The supervisor that answered." },
+            "from": { "type": "string", "description": "The supervisor that responded." },
             "source": reference("Source"),
-            "age_ms": { "type": "integer", "format": "int64", "minimum": 0, "description": "Age of the votes in the answer. Counts of repositories have an age of their own." },
+            "age_ms": { "type": "integer", "format": "int64", "minimum": 0, "description": "Age of the votes in the response. Counts of repositories have an age of their own." },
             "data": data,
         },
     })
@@ -84,7 +84,7 @@ fn operation(route: &Route) -> Value {
     } else {
         json!({ "application/json": { "schema": reference(route.answer.name) } })
     };
-    let mut responses = json!({ "200": { "description": "The answer", "content": content } });
+    let mut responses = json!({ "200": { "description": "The response", "content": content } });
     for status in route.errors {
         responses[status.to_string()] = failure(*status);
     }

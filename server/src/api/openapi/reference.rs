@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::fmt::Write as _;
 
 pub(super) fn reference() -> String {
-    let mut page = String::from("| request | answer's `data` | |\n|---|---|---|\n");
+    let mut page = String::from("| request | response's `data` | |\n|---|---|---|\n");
     for route in ROUTES {
         let (name, is_list) = (route.answer.data, route.answer.is_list);
         let data = if is_list { format!("list of `{name}`") } else { format!("`{name}`") };

@@ -15,7 +15,7 @@ fn operations(document: &Value) -> Vec<(String, &Value)> {
 
 #[test]
 fn the_reference_is_current() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/http.md");
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/http.md");
     let begin = "<!-- generated -->\n";
     let written = std::fs::read_to_string(file).unwrap();
     let (text, generated) = written.split_once(begin).unwrap();

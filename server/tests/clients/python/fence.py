@@ -1,4 +1,4 @@
-"""A fence for storage nodes in Python, over grpcio and sqlite3. docs/epochs.md has the rules that it follows.
+"""A fence for storage nodes in Python, over grpcio and sqlite3. nodes/README.md has the rules that it follows.
 
     fence = Fence("g1", "/var/lib/g1/epochs.db")
     server = grpc.server(ThreadPoolExecutor(), interceptors=[fence])

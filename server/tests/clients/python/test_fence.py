@@ -1,4 +1,4 @@
-"""The fence for storage nodes in Python answers as docs/epochs.md says.
+"""The fence for storage nodes in Python answers as nodes/README.md says.
 
 python3 test_fence.py fence.py
 """

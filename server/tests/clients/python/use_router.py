@@ -15,19 +15,19 @@ if TYPE_CHECKING:
 
 
 def main(address: str, path: str) -> None:
-    """Write an object, and read it from each replica."""
+    """Write a blob, and read it from each replica."""
     metadata = (("quorate-path", path),)
-    number = b"\x08\x01"  # field 1 of both requests, as generated code would write it
+    key = b"\x0a\x01a"  # field 1 of both requests, as generated code would write it
     with grpc.insecure_channel(address) as channel:
-        service = "/quorate.example.v1.ObjectStore"
+        service = "/quorate.blobs.v1.Blobs"
         put: Call = channel.unary_unary(f"{service}/Put")
         get: Call = channel.unary_unary(f"{service}/Get")
-        put(number + b"\x12\x05hello", metadata=metadata, timeout=10)
+        put(key + b"\x12\x05hello", metadata=metadata, timeout=10)
         for _ in range(3):
-            found = get(number, metadata=metadata, timeout=10)
+            found = get(key, metadata=metadata, timeout=10)
             assert found.endswith(b"hello"), found
         try:
-            get(number, metadata=(("quorate-path", "unknown"),), timeout=10)
+            get(key, metadata=(("quorate-path", "unknown"),), timeout=10)
         except grpc.RpcError as error:
             assert error.code() == grpc.StatusCode.NOT_FOUND, error
             assert "quorate repo add" in str(error.details())

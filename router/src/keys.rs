@@ -1,0 +1,121 @@
+//! The keys of `[router]`.
+
+use crate::RouterOptions;
+use quorate::config::sections::{
+    FOREVER, Key, Section,
+    Slot::{File, Flag, MaybeNumber, Other, Time},
+    Value, parse_into,
+};
+use std::net::SocketAddr;
+
+type RouterKey = Key<RouterOptions>;
+
+const METHODS: &str = "a list of methods such as \"/package.Service/Method\", with * for any text";
+
+fn add_methods(methods: &mut Vec<String>, value: &Value) -> Option<()> {
+    let listed: Option<Vec<_>> = value.as_array()?.iter().map(|method| method.as_str().map(str::to_owned)).collect();
+    methods.extend(listed?);
+    Some(())
+}
+
+/// The table `[router]` of the daemon's configuration.
+pub const SECTION: Section<RouterOptions> = Section { name: "router", keys: KEYS };
+
+const KEYS: &[RouterKey] = &[
+    RouterKey::new(
+        "listen",
+        Other("IP:PORT", |to, value| parse_into::<SocketAddr, _>(&mut to.listen, value), |of| of.listen.to_string()),
+        "Address for gRPC clients. Beyond loopback it needs TLS, or `plaintext`.",
+    ),
+    RouterKey::new(
+        "tls_certificate",
+        File(|of| &mut of.tls_certificate),
+        "PEM file with the router's certificate chain. A renewed file is used without a restart.",
+    ),
+    RouterKey::new("tls_key", File(|of| &mut of.tls_key), "PEM file with the private key of `tls_certificate`."),
+    RouterKey::new(
+        "tls_client_ca",
+        File(|of| &mut of.tls_client_ca),
+        "PEM file with CAs. If set, clients need a certificate that one of them has signed (mutual TLS).",
+    ),
+    RouterKey::new(
+        "plaintext",
+        Flag(|of| &mut of.plaintext),
+        "Allows remote clients without TLS. Set it only if something else secures the network, such as a service mesh.",
+    ),
+    RouterKey::new(
+        "path_key",
+        Other("a metadata key", |to, value| parse_into::<String, _>(&mut to.path_key, value), |of| of.path_key.clone()),
+        "Metadata key that names a call's repository. Change it if your clients already send such a key.",
+    ),
+    RouterKey::new(
+        "field",
+        Other(
+            "a field number such as 1, or nested ones such as \"1.3\"",
+            |to, value| value.clone().try_into().ok().map(|field| to.field = Some(field)),
+            |_| String::new(),
+        ),
+        "Protobuf field of the first request message that names the repository, for calls without the metadata key.",
+    ),
+    RouterKey::new(
+        "create",
+        Flag(|of| &mut of.create),
+        "Whether the first write creates an unknown repository. A write that the service rejects leaves none behind.",
+    ),
+    RouterKey::new(
+        "reads",
+        Other(METHODS, |to, value| add_methods(&mut to.reads, value), |_| String::new()),
+        "Methods that only read. Unlisted methods are classified by name: `Get…`, `List…` and the like are reads.",
+    ),
+    RouterKey::new(
+        "writes",
+        Other(METHODS, |to, value| add_methods(&mut to.writes, value), |_| String::new()),
+        "Methods that write, whatever their name. Takes precedence over `reads`.",
+    ),
+    RouterKey::new(
+        "idempotent",
+        Other(METHODS, |to, value| add_methods(&mut to.repeatable, value), |_| String::new()),
+        "Unary writes that may be applied twice. The router retries them when their outcome is unknown, so failovers do not fail them.",
+    ),
+    RouterKey::new(
+        "repeatable",
+        Other(METHODS, |to, value| add_methods(&mut to.repeatable, value), |_| String::new()),
+        "Another name for `idempotent`.",
+    ),
+    RouterKey::new(
+        "copies",
+        MaybeNumber(|of| &mut of.copies, 1, 1_000),
+        "The write quorum: how many in-sync replicas must apply a write. Below a majority, the loss of a minority of the nodes can lose \
+         acknowledged writes.",
+    )
+    .default_text("a majority"),
+    RouterKey::new(
+        "hold",
+        Time(|of| &mut of.hold, 0, FOREVER),
+        "How long a call waits for a node that can serve it, as during a failover. Lower it if clients should fail fast.",
+    ),
+    RouterKey::new(
+        "stale_reads",
+        Flag(|of| &mut of.stale_reads),
+        "Whether reads are served from the cache while this router cannot reach the database. They carry the trailer `quorate-stale`. With \
+         `false` they wait and fail like writes.",
+    ),
+    RouterKey::new(
+        "replace_failing_primary",
+        Flag(|of| &mut of.replace_failing_primary),
+        "Whether a primary is replaced when its writes fail although it passes its health checks (a gray failure).",
+    ),
+    RouterKey::new(
+        "threads",
+        Other(
+            "a whole number, at least 1",
+            |to, value| {
+                let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+                text.trim().parse().ok().map(|threads| to.threads = Some(threads))
+            },
+            |_| String::new(),
+        ),
+        "Number of threads. Lower it to leave cores to other processes.",
+    )
+    .default_text("one per core"),
+];

@@ -1,0 +1,206 @@
+//! `quorate check`
+
+use crate::cli::{
+    Cli, Exit, Trouble, Watch,
+    client::Client,
+    print::{Output, Printer, Rows, decode, tabs},
+};
+use crate::daemon::load_checked;
+use quorate_server::{
+    model::{Answer, AvailabilityCounts, Completeness, FullOverview, Level, Status, SupervisorState, Verdict},
+    words::count,
+};
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+
+/// Maximum number of nodes that are named.
+const NAMED_MAX: usize = 5;
+/// Latency of the database above which elections take noticeably longer.
+const SLOW_DATABASE_MS: u64 = 200;
+
+/// Run every diagnostic once
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example: quorate check --config /etc/quorate/quorate.toml")]
+pub(super) struct Check {
+    /// Also check this configuration file
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    watch: Watch,
+}
+
+impl Check {
+    pub(super) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
+        cli.read(self.watch, async |client, printer| check(client, printer, self.config.as_deref()).await)
+    }
+}
+
+#[derive(Serialize)]
+struct Finding {
+    what: &'static str,
+    ok: bool,
+    /// Whether this cannot be known. Nothing is wrong then.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unknown: bool,
+    detail: String,
+}
+
+async fn check(client: &Client, printer: &Printer, config: Option<&Path>) -> Result<Exit, Trouble> {
+    let mut checks = Vec::new();
+    if let Some(file) = config {
+        let problem = load_checked(file).err().map(|trouble| trouble.text);
+        checks.push(Finding {
+            what: "configuration",
+            ok: problem.is_none(),
+            unknown: false,
+            detail: problem.unwrap_or_else(|| "no problem".to_owned()),
+        });
+    }
+    let state: Answer<FullOverview> = match client.get("overview").await {
+        Ok(answer) => decode(&answer)?,
+        Err(trouble) => {
+            // What was found in the file is of use without a supervisor, too.
+            printer.write(&printer.table(&rows(&checks)))?;
+            return Err(trouble);
+        }
+    };
+    checks.extend(of_cluster(&state.data));
+    let exit = if checks.iter().all(|check| check.ok) { Exit::Well } else { Exit::Wrong };
+    let rows = rows(&checks);
+    match printer.output {
+        Output::Table => printer.write(&printer.table(&rows))?,
+        Output::Tsv => printer.write(&tabs(&rows))?,
+        Output::Jsonl => printer.lines(&checks)?,
+        Output::Json => {
+            let Answer { v, from, source, age_ms, .. } = state;
+            printer.lines(&Answer { v, from, source, age_ms, data: checks })?;
+        }
+    }
+    Ok(exit)
+}
+
+fn rows(of: &[Finding]) -> Rows {
+    let row = |check: &Finding| {
+        let result = match check {
+            Finding { ok: false, .. } => "WRONG",
+            Finding { unknown: true, .. } => "unknown",
+            Finding { .. } => "ok",
+        };
+        vec![check.what.to_owned(), result.to_owned(), check.detail.clone()]
+    };
+    Rows { header: vec!["CHECK", "RESULT", "DETAIL"], rows: of.iter().map(row).collect() }
+}
+
+fn of_cluster(
+    FullOverview { overview: all, completeness, outdated_database_servers, vacuum_blocker, availability, .. }: &FullOverview,
+) -> Vec<Finding> {
+    let named =
+        |names: Vec<&str>, good: String| if names.is_empty() { (true, good) } else { (false, names.join(", ")) };
+    let check = |what, (ok, detail): (bool, String)| Finding { what, ok, unknown: false, detail };
+    let down: Vec<&str> =
+        all.nodes.iter().filter(|node| node.verdict != Verdict::Healthy).map(|node| node.storage.as_str()).collect();
+    let disputed = all.nodes.iter().filter(|node| {
+        let mut opinions = node.votes.iter().map(|vote| vote.opinion.as_str()).filter(|opinion| *opinion != "none");
+        opinions.next().is_some_and(|first| opinions.any(|other| other != first))
+    });
+    let silent = all.supervisors.iter().filter(|one| one.state != SupervisorState::Voting).map(|one| one.name.as_str());
+    let differing = all.supervisors.iter().filter(|one| !one.missing_nodes.is_empty()).map(|one| one.name.as_str());
+    let versions: std::collections::BTreeSet<&str> = all.supervisors.iter().map(|one| one.version.as_str()).collect();
+    let database = match (&all.database.error, all.database.latency_ms) {
+        (Some(error), _) => (false, error.clone()),
+        (None, Some(_)) if !outdated_database_servers.is_empty() => {
+            (false, format!("a server is out of date and not used: {}", outdated_database_servers.join("; ")))
+        }
+        (None, Some(latency)) => (latency < SLOW_DATABASE_MS, format!("answers in {latency} ms")),
+        (None, None) => (false, "does not answer".to_owned()),
+    };
+    let healthy = count(all.nodes.len() as u64, "node is healthy", "nodes are healthy");
+    vec![
+        check("database", database),
+        check(
+            "old transactions",
+            match vacuum_blocker {
+                Some(which) => (false, format!("{which}: it makes the database slower each hour, so end it")),
+                None => (true, "none is known".to_owned()),
+            },
+        ),
+        backup(all.database.stale, completeness),
+        check("nodes", named(down, healthy)),
+        check("votes", named(disputed.map(|node| node.storage.as_str()).collect(), "supervisors agree".to_owned())),
+        check("supervisors", named(silent.collect(), "all vote".to_owned())),
+        check("configurations", named(differing.collect(), "all supervisors probe the same nodes".to_owned())),
+        check("versions", (versions.len() <= 1, versions.into_iter().collect::<Vec<_>>().join(", "))),
+        check("automatic failover", failover(&all.status)),
+        check("repositories", (all.status.level != Level::Critical, all.status.headline.clone())),
+        redundancy(availability.as_ref()),
+    ]
+}
+
+/// Whether all repositories have the copies that they should have.
+fn redundancy(counts: Option<&AvailabilityCounts>) -> Finding {
+    let lacking = counts.map(|counts| counts.under_replicated);
+    let detail = match lacking {
+        None => "the repositories have not been counted".to_owned(),
+        Some(0) => "no repository is under-replicated".to_owned(),
+        Some(many) => format!("{} under-replicated", count(many, "repository is", "repositories are")),
+    };
+    Finding { what: "redundancy", ok: lacking.unwrap_or(0) == 0, unknown: lacking.is_none(), detail }
+}
+
+/// Whether failed primaries are replaced. The status says why not.
+fn failover(status: &Status) -> (bool, String) {
+    let why = status.problems.iter().find(|problem| problem.text.starts_with("Automatic failover"));
+    let off = || why.map_or_else(|| "off".to_owned(), |problem| problem.text.clone());
+    (status.failover, if status.failover { "on".to_owned() } else { off() })
+}
+
+/// Whether the database is older than its nodes know, as after the restore of a backup.
+fn backup(is_stale: bool, completeness: &Completeness) -> Finding {
+    let Completeness { compared, unknown, restored, lost, .. } = completeness;
+    let (ok, mut detail) = if is_stale {
+        (false, "an older backup than its nodes know".to_owned())
+    } else if !lost.is_empty() {
+        let ids: Vec<String> = lost.iter().map(ToString::to_string).collect();
+        (false, format!("acknowledged writes are lost; ids of the repositories: {}", ids.join(" ")))
+    } else if compared.is_empty() {
+        (true, "no node keeps records that would reveal an older backup".to_owned())
+    } else {
+        (true, format!("not older than {} know", named(compared)))
+    };
+    if !compared.is_empty() && !unknown.is_empty() {
+        detail.push_str(&format!("; {} could not be asked", named(unknown)));
+    }
+    if *restored > 0 {
+        let restored = count(*restored, "repository was", "repositories were");
+        detail.push_str(&format!("; it was older, and {restored} corrected"));
+    }
+    Finding { what: "backup", ok, unknown: ok && compared.is_empty(), detail }
+}
+
+/// A few names, or the number of nodes.
+fn named(nodes: &[String]) -> String {
+    if nodes.len() <= NAMED_MAX { nodes.join(" ") } else { count(nodes.len() as u64, "node", "nodes") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backup_is_unknown_without_records_of_nodes() {
+        let result = |compared: &[&str], unknown: &[&str], restored, lost: &[i64]| {
+            let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+            let mut known = Completeness::default();
+            (known.compared, known.unknown) = (names(compared), names(unknown));
+            (known.restored, known.lost) = (restored, lost.to_vec());
+            rows(&[backup(false, &known)]).rows.remove(0)[1..].join(": ")
+        };
+        assert_eq!(result(&["g1", "g2"], &[], 0, &[]), "ok: not older than g1 g2 know");
+        assert_eq!(result(&["g1"], &["g2"], 0, &[]), "ok: not older than g1 know; g2 could not be asked");
+        assert_eq!(result(&[], &["g1"], 0, &[]), "unknown: no node keeps records that would reveal an older backup");
+        let restored = "ok: not older than g1 g2 know; it was older, and 1 repository was corrected";
+        assert_eq!(result(&["g1", "g2"], &[], 1, &[]), restored);
+        let lost = "WRONG: acknowledged writes are lost; ids of the repositories: 7";
+        assert_eq!(result(&["g1"], &[], 0, &[7]), lost);
+    }
+}

@@ -1,0 +1,170 @@
+//! The commands, one file each: its arguments, its request and its output. The lists below are in the order of `--help`.
+
+mod accept_dataloss;
+mod balance;
+mod check;
+mod clear_penalty;
+mod completions;
+mod config_check;
+mod dataloss;
+mod dev;
+mod drain;
+mod events;
+mod explain;
+mod history;
+mod man;
+mod migrate;
+mod node;
+mod nodes;
+mod pause;
+mod primary;
+mod priority;
+#[cfg(test)]
+mod released;
+mod remove_supervisor;
+mod repair;
+mod replication_factor;
+mod repo;
+mod resume;
+mod serve;
+mod settings;
+mod status;
+mod storage;
+mod supervisors;
+mod switchover;
+mod token_create;
+mod undrain;
+mod what_if;
+mod zone;
+
+use crate::cli::{
+    Cli, Exit, Trouble,
+    client::Connection,
+    print::{Output, note},
+};
+use clap::{CommandFactory as _, Parser};
+use std::process::ExitCode;
+
+/// Declares a list of commands. Each is a struct of arguments with a method `run`.
+macro_rules! commands {
+    ($list:ident: $($($module:ident)::+ => $command:ident,)+) => {
+        #[derive(Debug, clap::Subcommand)]
+        enum $list {
+            $($command($($module)::+::$command),)+
+        }
+
+        impl $list {
+            fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
+                match self {
+                    $(Self::$command(command) => command.run(cli),)+
+                }
+            }
+        }
+    };
+}
+
+/// Declares a command that only has subcommands.
+macro_rules! group {
+    (#[$about:meta] $group:ident, $list:ident: $($commands:tt)+) => {
+        #[$about]
+        #[derive(Debug, clap::Args)]
+        struct $group {
+            #[command(subcommand)]
+            command: $list,
+        }
+
+        impl $group {
+            fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
+                self.command.run(cli)
+            }
+        }
+
+        commands!($list: $($commands)+);
+    };
+}
+
+commands! {
+    Command:
+    serve => Serve,
+    dev => Dev,
+    status => Status,
+    nodes => Nodes,
+    node => Node,
+    supervisors => Supervisors,
+    primary => Primary,
+    explain => Explain,
+    history => History,
+    dataloss => Dataloss,
+    what_if => WhatIf,
+    check => Check,
+    events => Events,
+    events => HookWatchdog,
+    switchover => Switchover,
+    drain => Drain,
+    undrain => Undrain,
+    pause => Pause,
+    resume => Resume,
+    balance => Balance,
+    priority => Priority,
+    clear_penalty => ClearPenalty,
+    zone => Zone,
+    replication_factor => ReplicationFactor,
+    accept_dataloss => AcceptDataloss,
+    repair => Repair,
+    settings => Settings,
+    remove_supervisor => RemoveSupervisor,
+    self => Repo,
+    self => Config,
+    migrate => Migrate,
+    self => Token,
+    completions => Completions,
+    man => Man,
+    storage => Storage,
+}
+
+group! {
+    /// Records of repositories. Only `remove-replica` touches files
+    Repo, RepoCommand:
+    repo::add => Add,
+    repo::rename => Rename,
+    repo::import => Import,
+    repo::list => List,
+    repo::outdated => Outdated,
+    repo::copied => Copied,
+    repo::remove_replica => RemoveReplica,
+    repo::remove => Remove,
+}
+
+group! {
+    /// Work on a configuration file, without a supervisor
+    Config, ConfigCommand:
+    config_check => Check,
+}
+
+group! {
+    /// Credentials for the API
+    Token, TokenCommand:
+    token_create => Create,
+}
+
+/// High availability for stateful gRPC services: elects a primary for each repository, and fails over in milliseconds.
+#[derive(Debug, Parser)]
+#[command(name = "quorate", version, disable_help_subcommand = true)]
+#[command(
+    after_help = "Exit codes: 0 success; 1 something is wrong; 2 usage or configuration; 3 no supervisor reachable; 4 refused, nothing changed; 5 outcome unknown."
+)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    connection: Connection,
+    /// Output format
+    #[arg(short, long, global = true, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+pub(crate) fn run() -> ExitCode {
+    let Arguments { command, connection, output } = Arguments::parse();
+    let ended = command.run(&Cli { connection, output, definition: Arguments::command });
+    ended.inspect_err(|trouble| note(&trouble.text)).unwrap_or_else(|trouble| trouble.exit).into()
+}

@@ -1,0 +1,146 @@
+//! Tables with a header: CSV of any delimiter, and what `psql` prints.
+
+use super::{Format, Line, List, footer, is_comment, is_rule, is_summary};
+use crate::{
+    cli::print::text_of_cell,
+    commands::repo::import::row::{Cell, Column, Row, name_of},
+};
+use csv::{ReaderBuilder, StringRecord};
+
+pub(super) const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+/// Number of lines among which the header is searched. Spreadsheets often have a title above it.
+const ABOVE_MAX: usize = 10;
+
+/// The line that names the columns.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Header {
+    /// Its position among the lines that are not blank.
+    position: usize,
+    /// `None`: the table has one column.
+    delimiter: Option<char>,
+}
+
+pub(super) fn header(lines: &[Line<'_>], format: Format) -> Result<Option<Header>, String> {
+    let candidates = || lines.iter().enumerate().filter(|(_, (_, text))| !is_comment(text) && !is_rule(text));
+    for (position, (_, text)) in candidates().take(ABOVE_MAX) {
+        let splits = |delimiter: &char| text.contains(*delimiter) && text.split(*delimiter).any(Column::is_path);
+        if let Some(delimiter) = DELIMITERS.into_iter().find(splits) {
+            return Ok(Some(Header { position, delimiter: Some(delimiter) }));
+        }
+    }
+    // Anywhere else a single word is a path.
+    let Some((position, (number, text))) = candidates().next().filter(|(_, (_, text))| Column::is_path(text)) else {
+        return Ok(None);
+    };
+    if format == Format::Auto && !name_of(text).ends_with("path") && !is_drawn(&lines[position..]) {
+        return Err(format!(
+            "line {number}: {:?} may be a header or a path: use --format csv if it is a header, or --format lines if it is a path",
+            text.trim()
+        ));
+    }
+    Ok(Some(Header { position, delimiter: None }))
+}
+
+/// Whether a table that begins with its header has a frame or a footer. Such a table has no quoting.
+fn is_drawn(table: &[Line<'_>]) -> bool {
+    table.get(1).is_some_and(|(_, text)| is_rule(text)) || table.last().is_some_and(|(_, text)| footer(text).is_some())
+}
+
+pub(super) fn read(lines: &[Line<'_>], Header { position, delimiter }: Header, list: &mut List) -> Result<(), String> {
+    let (above, table) = lines.split_at(position);
+    for &(number, text) in above.iter().filter(|(_, text)| !is_rule(text)) {
+        let filled = text.split(delimiter.as_slice()).filter(|cell| !cell.trim().trim_matches('"').is_empty()).count();
+        if filled > 1 && !is_comment(text) {
+            return Err(format!(
+                "line {number} looks like a row, but is above the header: move it below, or remove it"
+            ));
+        }
+        list.skip((number, text), "a title");
+    }
+    let (header, has_quotes) = (table[0], !is_drawn(table));
+    if delimiter.is_none() && has_quotes {
+        list.skip(header, "the header (--format lines reads it as a path)");
+    }
+    let body = list.content(&table[1..], Some(header.1))?;
+    let all: Vec<Line<'_>> = std::iter::once(header).chain(body).collect();
+    let text: String = all.iter().flat_map(|(_, text)| [*text, "\n"]).collect();
+    let mut reader = ReaderBuilder::new()
+        .delimiter(delimiter.or(has_quotes.then_some(',')).and_then(|letter| u8::try_from(letter).ok()).unwrap_or(0))
+        .quoting(has_quotes)
+        .has_headers(false)
+        .flexible(true)
+        .from_reader(text.as_bytes());
+    let (mut record, mut names, mut columns) = (StringRecord::new(), Vec::new(), Vec::new());
+    for (position, &(number, text)) in all.iter().enumerate() {
+        reader.read_record(&mut record).map_err(|error| format!("line {number} cannot be read: {error}"))?;
+        if has_quotes {
+            check_quotes(&record, (number, text))?;
+        }
+        let cells: Vec<&str> = record.iter().map(str::trim).collect();
+        if position == 0 {
+            names = cells.iter().map(|name| name_of(name)).collect();
+            columns = Column::all(number, &cells, &list.ignored)?;
+        } else if cells.iter().any(|cell| !cell.is_empty()) {
+            check_cells(&cells, &names, (number, text), list)?;
+            let cell = |index: usize, column: Column| {
+                let cell = cells.get(index).copied().unwrap_or_default();
+                let is_null = ["\\N", "NULL"].contains(&cell) && !matches!(column, Column::Path | Column::Repository);
+                Cell::Text(if is_null { String::new() } else { text_of_cell(cell.to_owned()) })
+            };
+            let named = columns.iter().zip(&names).enumerate();
+            let row = Row::read(number, named.map(|(index, (column, name))| (*column, &**name, cell(index, *column))))?;
+            if !row.names_a_node() && is_summary(&row.path, position + 1 == all.len()) {
+                return Err(format!(
+                    "line {number}: {:?} looks like a sum: remove the line, or name its replicas",
+                    row.path
+                ));
+            }
+            list.rows.push(row);
+        }
+    }
+    Ok(())
+}
+
+/// The CSV reader takes any text: an open quote swallows the following lines, and stray quotes vanish.
+fn check_quotes(record: &StringRecord, (number, text): Line<'_>) -> Result<(), String> {
+    if !text.contains('"') {
+        return Ok(());
+    }
+    if record.iter().any(|cell| cell.contains('\n')) {
+        return Err(format!(
+            "line {number} has a quote that is not closed: close it in this line, since no cell may have a line break"
+        ));
+    }
+    let is_intact = |cell: &str| {
+        text.contains(&format!("\"{}\"", cell.replace('"', "\"\"")))
+            || text.contains(cell) && !cell.trim().starts_with('"')
+    };
+    if record.iter().all(is_intact) {
+        return Ok(());
+    }
+    Err(format!(
+        "line {number} has a misplaced quote: put the whole cell in quotes, without spaces before, and double quotes in it"
+    ))
+}
+
+/// Refuses cells without a column, and text that is no row. Empty cells at the end of a row may be left out.
+fn check_cells(cells: &[&str], names: &[String], (number, text): Line<'_>, list: &List) -> Result<(), String> {
+    if cells.len() == 1 && names.len() > 1 {
+        return Err(format!(
+            "line {number} has 1 cell, and the header {}: {text}. Add the other cells, or remove the line if it is a footer",
+            names.len()
+        ));
+    }
+    let is_unnamed = |column: usize| {
+        names.get(column - 1).is_none_or(|name| name.is_empty() && !list.ignored.contains(&column.to_string()))
+    };
+    match (1..).zip(cells).find(|(column, cell)| !cell.is_empty() && is_unnamed(*column)) {
+        None => Ok(()),
+        Some((column, cell)) if column <= names.len() => Err(format!(
+            "line {number}: {cell:?} is in column {column}, which has no name: name it, or use --ignore-column {column}"
+        )),
+        Some((_, cell)) => Err(format!(
+            "line {number}: {cell:?} is beyond the last column: put a cell that contains the delimiter in quotes"
+        )),
+    }
+}

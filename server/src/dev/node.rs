@@ -1,0 +1,121 @@
+//! The process of a storage node.
+
+use super::wait::{Failure, until};
+use crate::cli::print::plain;
+use quorate::rules::ids::Storage;
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    io::Write as _,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::Path,
+    process::Stdio,
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, BufReader},
+    net::TcpStream,
+    process::{Child, Command},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+const START_MAX: Duration = Duration::from_secs(30);
+/// How long a slow node runs between two delays.
+const TIME_SLICE: Duration = Duration::from_millis(20);
+
+pub(super) struct Node {
+    pub(super) storage: Storage,
+    pub(super) address: SocketAddr,
+    command: Command,
+    process: Option<Child>,
+    /// The task that slows it down.
+    slowing: JoinSet<()>,
+}
+
+impl Node {
+    /// `own`: the user's command; if it is empty, the blob service runs.
+    pub(super) fn new(storage: Storage, port: u16, data: &Path, own: &[String]) -> Result<Node, Failure> {
+        std::fs::create_dir(data)?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["storage", "--name", storage.as_str(), "--listen", &address.to_string(), "--data"]).arg(data);
+        command
+            .arg("--")
+            .args(own)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true);
+        Ok(Node { storage, address, command, process: None, slowing: JoinSet::new() })
+    }
+
+    /// Lets the process continue, or starts it with its data and waits until it listens.
+    pub(super) async fn start(&mut self) -> Result<(), Failure> {
+        if self.signal(Signal::CONT).is_ok() {
+            return Ok(());
+        }
+        let (mut process, address) = (self.command.spawn()?, self.address);
+        let output = tokio::spawn(show(self.storage.clone(), process.stdout.take()));
+        let errors = tokio::spawn(show(self.storage.clone(), process.stderr.take()));
+        let failure = tokio::select! {
+            listens = until(START_MAX, "it listens", async || Ok(TcpStream::connect(address).await?)) => listens.err(),
+            exited = process.wait() => Some(format!("{}", exited?).into()),
+        };
+        if let Some(failure) = failure {
+            // Its last lines explain the failure.
+            let _ = timeout(Duration::from_secs(1), async { tokio::join!(output, errors) }).await;
+            return Err(format!("{} did not start: {failure}", self.storage).into());
+        }
+        self.process = Some(process);
+        Ok(())
+    }
+
+    pub(super) async fn kill(&mut self) -> Result<(), Failure> {
+        self.slowing.abort_all();
+        Ok(self.process.take().ok_or_else(|| format!("{} does not run", self.storage))?.kill().await?)
+    }
+
+    /// Stops the process. Its connections stay open.
+    pub(super) fn freeze(&mut self) -> Result<(), Failure> {
+        self.signal(Signal::STOP).map(drop)
+    }
+
+    /// Freezes the process for this time, again and again.
+    pub(super) fn slow(&mut self, delay: Duration) -> Result<(), Failure> {
+        let process = self.signal(Signal::CONT)?;
+        self.slowing.spawn(async move {
+            for (signal, lasting) in [(Signal::STOP, delay), (Signal::CONT, TIME_SLICE)].into_iter().cycle() {
+                let _ = kill_process(process, signal);
+                sleep(lasting).await;
+            }
+        });
+        Ok(())
+    }
+
+    fn signal(&mut self, signal: Signal) -> Result<Pid, Failure> {
+        self.slowing.abort_all();
+        self.process.take_if(|process| !matches!(process.try_wait(), Ok(None)));
+        let id = self.process.as_ref().and_then(|process| Pid::from_raw(process.id()?.cast_signed()));
+        let id = id.ok_or_else(|| format!("{} does not run", self.storage))?;
+        kill_process(id, signal)?;
+        Ok(id)
+    }
+}
+
+/// Prints a node's output after its name.
+async fn show(storage: Storage, output: Option<impl AsyncRead + Unpin>) {
+    let Some(mut lines) = output.map(|output| BufReader::new(output).split(b'\n')) else { return };
+    while let Ok(Some(line)) = lines.next_segment().await {
+        let _ = writeln!(std::io::stderr(), "{storage} | {}", plain(&String::from_utf8_lossy(&line)));
+    }
+}
+
+/// Free ports below the ephemeral range, so that no outgoing connection takes the port of a dead node.
+pub(super) fn free_ports() -> impl Iterator<Item = u16> {
+    let start = (std::process::id() as usize * 31) % 9_000;
+    (10_000..19_000)
+        .cycle()
+        .skip(start)
+        .take(9_000)
+        .filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
+}
