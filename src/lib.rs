@@ -118,9 +118,9 @@ pub use crate::supervisor::HealthMonitorHandle as HealthWatch;
 struct Readme;
 
 #[cfg(all(doctest, feature = "grpc", feature = "sqlite"))]
-#[doc = include_str!("../docs/getting-started.md")]
+#[doc = include_str!("../docs/guides/embedding.md")]
 struct GettingStarted;
 
 #[cfg(all(doctest, feature = "grpc", feature = "metrics"))]
-#[doc = include_str!("../docs/metrics.md")]
+#[doc = include_str!("../docs/reference/metrics.md")]
 struct Metrics;

@@ -1,4 +1,4 @@
-# Alerts of quorate. docs/operating.md says what each means.
+# Alerts of quorate. docs/operations/alerts.md says what each means.
 #
 # critical: users are affected, or nothing would fail over. warning: look at it today.
 # Prometheus may miss scrapes for some minutes, and supervisors restart. So:
@@ -12,8 +12,8 @@ groups:
         expr: max by (job) (quorate_database_behind) == 1
         labels: {severity: critical}
         annotations:
-          summary: An older backup of the database is in use. No write is acknowledged and no primary elected.
-          description: "See what is affected: `quorate status`. Then follow docs/restoring.md."
+          summary: The database is stale, as after a restore. No write is acknowledged and no primary is elected.
+          description: "See what is affected: `quorate status`. Then follow docs/operations/restore.md."
 
       - alert: QuorateRepositoriesUnavailable
         # Praefect's metric lacks those that have a replica and get no primary. Earlier versions have only that one.
@@ -32,7 +32,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} repositories of {{ $labels.virtual_storage }} cannot be written: no write quorum, or no primary."
+          summary: "{{ $value }} repositories of {{ $labels.virtual_storage }} are read-only: no write quorum, or no primary."
           description: "See why: `quorate status`. List them: `quorate dataloss --state readable-only`."
 
       - alert: QuorateRepositoriesUnderReplicated
@@ -41,7 +41,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} repositories of {{ $labels.virtual_storage }} have fewer copies than they should."
+          summary: "{{ $value }} repositories of {{ $labels.virtual_storage }} are under-replicated."
           description: "List them: `quorate dataloss --state under-replicated`. For one of them: `quorate explain REPO`."
 
       - alert: QuorateRepositoriesNotCounted
@@ -53,7 +53,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No supervisor can count the unavailable repositories of {{ $labels.virtual_storage }}."
-          description: "The database is slow or fails: `quorate check`."
+          description: "The database is slow or failing: `quorate check`."
 
       - alert: QuorateFailoverPaused
         expr: max by (job) (last_over_time(quorate_failover_pause_seconds[15m])) > 0
@@ -62,7 +62,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Automatic failover has been paused for two hours. No failed primary is replaced.
-          description: "See who paused it, and why: `quorate status`. End it: `quorate resume`."
+          description: "See who paused it, and why: `quorate status`. Resume it: `quorate resume`."
 
       - alert: QuorateLookupsFail
         # `not_found` and `invalid_argument` are the caller's errors.
@@ -81,7 +81,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the lookups of a primary fail."
+          summary: "{{ $value | humanizePercentage }} of primary lookups fail."
           description: "See why: `quorate status`."
 
   - name: quorate-nodes
@@ -107,7 +107,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Storage node {{ $labels.storage }} refuses {{ $value }} supervisors: wrong token, certificate or cluster."
+          summary: "Storage node {{ $labels.storage }} rejects {{ $value }} supervisors: wrong token, certificate or cluster."
           description: "See which and why: `quorate node {{ $labels.storage }}`."
 
       - alert: QuorateReplicasLost
@@ -132,15 +132,15 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.storage }} are outdated, no fewer than an hour ago."
-          description: "See whether the node takes data: `quorate node {{ $labels.storage }}`."
+          summary: "{{ $value }} replicas on {{ $labels.storage }} are outdated, and the catch-up queue has not shrunk for an hour."
+          description: "Check the node: `quorate node {{ $labels.storage }}`. Attempts and errors: `quorate repo outdated`."
 
       - alert: QuorateBulkFailoverSlow
         expr: max by (job, virtual_storage) (last_over_time(quorate_settling[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The bulk failover of {{ $labels.virtual_storage }} does not finish: the database is slow or fails."
+          summary: "The bulk failover of {{ $labels.virtual_storage }} does not finish: the database is slow or failing."
           description: "See what is left: `quorate status`. Test the database: `quorate check`."
 
   - name: quorate-supervisors
@@ -154,7 +154,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No supervisor reports metrics. All are down, or Prometheus does not reach them.
-          description: "On a supervisor's machine: `quorate status`. If none answers: `systemctl status quorate`."
+          description: "On a supervisor's machine: `quorate status`. If none responds: `systemctl status quorate`."
 
       - alert: QuorateSupervisorMissing
         # A replaced supervisor counts twice for up to five minutes, if Prometheus restarted meanwhile: hence the minimum.
@@ -165,15 +165,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Only {{ $value }} supervisors report metrics, fewer than earlier today."
-          description: "See which one is silent: `quorate supervisors`."
+          description: "See which one is missing: `quorate supervisors`."
 
       - alert: QuorateSupervisorRecused
         expr: max by (job, instance, reason) (quorate_recused) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Supervisor {{ $labels.instance }} withholds its votes: {{ $labels.reason }}."
-          description: "It has lost its network or is short of processor time: `quorate supervisors`."
+          summary: "Supervisor {{ $labels.instance }} is recused and withholds its votes: {{ $labels.reason }}."
+          description: "It is partitioned from the nodes or starved of CPU: `quorate supervisors`."
 
       - alert: QuorateDatabaseErrors
         expr: |
@@ -199,5 +199,5 @@ groups:
           )
         labels: {severity: warning}
         annotations:
-          summary: "Actor {{ $labels.actor }} of supervisor {{ $labels.instance }} ended and was rebuilt: a defect."
+          summary: "Actor {{ $labels.actor }} of supervisor {{ $labels.instance }} crashed and was restarted. This is a bug."
           description: "Its cause is in the log: `journalctl --unit quorate --since '1 hour ago' --priority err`."

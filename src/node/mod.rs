@@ -38,7 +38,7 @@
 //! }
 //! ```
 //!
-//! The example `blobs` is a whole service. `docs/nodes.md` says what a service must keep to.
+//! The example `blobs` is a whole service. `docs/guides/storage-nodes.md` says what a service must keep to.
 //!
 //! # The node protocol
 //!

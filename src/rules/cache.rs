@@ -1,4 +1,4 @@
-//! What is cached and for how long, what a change invalidates, and which reads may be shared (docs/protocol.md#caches).
+//! What is cached and for how long, what a change invalidates, and which reads may be shared (docs/concepts/coordination.md#caches).
 //!
 //! While the change feed is connected, a cached answer is as good as a read, for at most `ttl` after the last successful check of
 //! the feed. The age is taken at the lookup, so a suspended process serves nothing old. While the database is down no primary can

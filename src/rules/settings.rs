@@ -65,7 +65,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the settings of a profile (docs/configuration.md).
+    /// Returns the settings of a profile (docs/reference/configuration.md).
     #[must_use]
     pub fn of(profile: Profile) -> Settings {
         let (voter_ttl, vote_ttl) = match profile {

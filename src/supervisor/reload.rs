@@ -43,7 +43,7 @@ pub(super) struct Reloadable<C> {
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Applies another configuration: nodes may be added, removed, or get another address or token, and intervals,
     /// timeouts and thresholds may change. An added node is probed at once, a removed one loses its votes, and one that
-    /// stays keeps its probe results and votes. `docs/configuration.md` lists the keys that can change.
+    /// stays keeps its probe results and votes. `docs/reference/configuration.md` lists the keys that can change.
     ///
     /// After [`Error::Config`], which contains all problems, nothing was changed. Other errors: [`Error::Stopped`],
     /// [`Error::Superseded`]. Waits for a reload in progress.

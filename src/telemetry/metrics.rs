@@ -1,4 +1,4 @@
-//! All metrics with their names, labels and meanings. A test compares this list with `docs/metrics.md`.
+//! All metrics with their names, labels and meanings. A test compares this list with `docs/reference/metrics.md`.
 //!
 //! A metric with Praefect's name and labels means the same as there. `virtual_storage` was added where a storage's name
 //! alone would be ambiguous. Labels have a limited number of values: names of nodes and virtual storages, and words
@@ -58,7 +58,7 @@ pub const NODE_LAST_HEALTHCHECK_UP: Metric = Metric {
     name: "gitaly_praefect_node_last_healthcheck_up",
     kind: Kind::Gauge,
     labels: &["virtual_storage", "gitaly_storage"],
-    help: "1 if the node answered its last probe with SERVING, else 0; probes that failed for a local reason \
+    help: "1 if the node responded to its last probe with SERVING, else 0; probes that failed for a local reason \
            are ignored",
 };
 /// Praefect's. Praefect does not set it in its default mode.
@@ -317,7 +317,7 @@ pub const ROUTED_CALLS: Metric = Metric {
     name: "quorate_routed_calls_total",
     kind: Kind::Counter,
     labels: &["kind", "virtual_storage", "storage", "outcome"],
-    help: "Calls that the router has answered, by kind (read, write), by the node that answered last (empty: none did) \
+    help: "Calls that the router has completed, by kind (read, write), by the node that responded last (empty: none did) \
            and by outcome: ok, or the gRPC code of the error",
 };
 /// Repeated calls.
@@ -325,7 +325,7 @@ pub const ROUTED_REPEATS: Metric = Metric {
     name: "quorate_routed_repeats_total",
     kind: Kind::Counter,
     labels: &["kind"],
-    help: "Calls that the router sent again, because the node had failed or refused them, by kind",
+    help: "Calls that the router retried, because the node had failed or refused them, by kind",
 };
 /// Calls that wait in the router.
 pub const ROUTED_WAITING: Metric = Metric {
@@ -339,7 +339,7 @@ pub const ROUTED_ADDED: Metric = Metric {
     name: "quorate_routed_added_seconds",
     kind: Kind::Histogram(ADDED_SECONDS),
     labels: &["kind"],
-    help: "Seconds of a call in the router itself, by kind: until the node that answered was called, and for the \
+    help: "Seconds of a call in the router itself, by kind: until the node that responded was called, and for the \
            acknowledgement of a write",
 };
 

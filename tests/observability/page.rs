@@ -1,4 +1,4 @@
-//! The table in `docs/metrics.md`, and the page for Prometheus.
+//! The table in `docs/reference/metrics.md`, and the page for Prometheus.
 
 use crate::world::{World, path};
 use prometheus_client::metrics::exemplar::CounterWithExemplar;
@@ -20,10 +20,10 @@ fn row(metric: &Metric) -> String {
 
 #[test]
 fn the_documented_table_matches_the_metrics() {
-    let page = include_str!("../../docs/metrics.md");
+    let page = include_str!("../../docs/reference/metrics.md");
     let documented: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
     let known: Vec<String> = ALL.iter().map(|metric| row(metric)).collect();
-    assert_eq!(documented, known, "the table of docs/metrics.md should be:\n{}", known.join("\n"));
+    assert_eq!(documented, known, "the table of docs/reference/metrics.md should be:\n{}", known.join("\n"));
 }
 
 #[test]

@@ -49,17 +49,17 @@ tests:
       - expr: Failed_operations:A
         eval_time: 31m
         exp_samples: [{labels: 'Failed_operations:A{kind="timeout",operation="votes_read"}', value: 4}]
-      - expr: Duration_of_the_five_slowest_operations_99th_percentile:A
+      - expr: Five_slowest_operations_p99:A
         eval_time: 31m
-        exp_samples: [{labels: 'Duration_of_the_five_slowest_operations_99th_percentile:A{operation="votes_read"}', value: 0.0495}]
+        exp_samples: [{labels: 'Five_slowest_operations_p99:A{operation="votes_read"}', value: 0.0495}]
       - expr: Transfers_by_outcome:A
         eval_time: 31m
         exp_samples: [{labels: 'Transfers_by_outcome:A{outcome="copied",storage="g1"}', value: 5}]
-      - expr: Duration_of_transfers_99th_percentile:A
+      - expr: Transfer_duration_p99:A
         eval_time: 31m
-        exp_samples: [{labels: 'Duration_of_transfers_99th_percentile:A{outcome="copied"}', value: 0.0495}]
+        exp_samples: [{labels: 'Transfer_duration_p99:A{outcome="copied"}', value: 0.0495}]
       - {expr: 'Lookups_that_fail:A', eval_time: 31m, exp_samples: [{labels: 'Lookups_that_fail:A', value: 0.25}]}
-      - {expr: 'Duration_of_lookups:A', eval_time: 31m, exp_samples: [{labels: 'Duration_of_lookups:A', value: 0.025}]}
+      - {expr: 'Lookup_latency:A', eval_time: 31m, exp_samples: [{labels: 'Lookup_latency:A', value: 0.025}]}
 
   - name: after a gap in scraping or a restart only new events are shown
     interval: 1m

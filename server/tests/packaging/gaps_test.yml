@@ -58,7 +58,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: q}
             exp_annotations:
-              summary: 100% of the lookups of a primary fail.
+              summary: 100% of primary lookups fail.
               description: "See why: `quorate status`."
       - {alertname: QuorateLookupsFail, eval_time: 40m, exp_alerts: []}
 
@@ -109,4 +109,4 @@ tests:
           - exp_labels: {severity: critical, job: q}
             exp_annotations:
               summary: No supervisor reports metrics. All are down, or Prometheus does not reach them.
-              description: "On a supervisor's machine: `quorate status`. If none answers: `systemctl status quorate`."
+              description: "On a supervisor's machine: `quorate status`. If none responds: `systemctl status quorate`."

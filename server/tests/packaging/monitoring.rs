@@ -22,7 +22,7 @@ fn alerts() -> Vec<Value> {
 
 /// Checks an expression, and that it yields each label that a text shows between `{{` and `}}`.
 fn check(expression: &str, shown: &str, place: &str) -> Names {
-    let known = promql::documented(&read("docs/metrics.md"));
+    let known = promql::documented(&read("docs/reference/metrics.md"));
     let names = promql::check(expression, &known).unwrap_or_else(|problem| panic!("{place}: {problem}\n{expression}"));
     for field in shown.split("{{").skip(1).map(|rest| rest.split("}}").next().unwrap_or_default().trim()) {
         let label = field.strip_prefix("$labels.").unwrap_or(field);
@@ -101,8 +101,8 @@ fn every_alert_names_the_next_command() {
         );
         alerted.extend(check(text(&rule, "/expr"), &format!("{summary}{description}"), name).metrics);
     }
-    let page = read("docs/operating.md");
-    let (_, section) = page.split_once("\n## Alerts\n").expect("docs/operating.md has the section `Alerts`");
+    let page = read("docs/operations/alerts.md");
+    let (_, section) = page.split_once("\n## Alerts\n").expect("docs/operations/alerts.md has the section `Alerts`");
     let rows = section.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| `"));
     for row in rows {
         assert!(

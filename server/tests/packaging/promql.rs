@@ -29,16 +29,17 @@ const OPERATORS: &[&str] = &["and", "or", "unless", "bool", "offset"];
 /// Labels that Prometheus adds to what it scrapes.
 const TARGET: &[&str] = &["job", "instance"];
 
-/// A row of the table in `docs/metrics.md`.
+/// A row of the table in `docs/reference/metrics.md`.
 pub struct Metric {
     pub kind: String,
     pub labels: BTreeSet<String>,
     pub meaning: String,
 }
 
-/// Reads the table in `docs/metrics.md`.
+/// Reads the table in `docs/reference/metrics.md`.
 pub fn documented(page: &str) -> BTreeMap<String, Metric> {
-    let (_, table) = page.split_once("\n## Every metric\n").expect("docs/metrics.md has the section `Every metric`");
+    let (_, table) =
+        page.split_once("\n## Every metric\n").expect("docs/reference/metrics.md has the section `Every metric`");
     let rows = table.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| `"));
     let metric = |row: &str| {
         let cells: Vec<&str> = row.trim_matches('|').splitn(4, '|').map(str::trim).collect();
@@ -118,7 +119,7 @@ fn find<'a>(series: &str, known: &'a BTreeMap<String, Metric>) -> Result<(String
     match known.get(name) {
         Some(metric) if metric.kind == "histogram" && name == series => Err(format!("`{name}` is a histogram")),
         Some(metric) => Ok((name.to_owned(), metric)),
-        None => Err(format!("docs/metrics.md has no metric `{series}`")),
+        None => Err(format!("docs/reference/metrics.md has no metric `{series}`")),
     }
 }
 
@@ -132,7 +133,7 @@ fn check_values(metric: &Metric, operator: &str, value: &str) -> Result<(), Stri
     let mut words = metric.meaning.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let mut is_listed = |value: &str| words.any(|word| word == value);
     match value.split('|').find(|value| !is_listed(value)) {
-        Some(value) => Err(format!("docs/metrics.md does not list the value `{value}`")),
+        Some(value) => Err(format!("docs/reference/metrics.md does not list the value `{value}`")),
         None => Ok(()),
     }
 }
@@ -160,20 +161,20 @@ fn tokens(expression: &str) -> Result<Vec<String>, String> {
 
 #[test]
 fn wrong_expressions_are_found() {
-    let known = documented(&super::read("docs/metrics.md"));
+    let known = documented(&super::read("docs/reference/metrics.md"));
     for (expression, problem) in [
         ("sum(quorate_settling", "`(` is not closed"),
         ("sum(quorate_settling]", "`(` is closed by `]`"),
         ("quorate_settling)", "`)` closes nothing"),
         ("summ(quorate_settling)", "unknown function `summ`"),
-        ("quorate_settled", "docs/metrics.md has no metric `quorate_settled`"),
-        ("quorate_settling_count", "docs/metrics.md has no metric `quorate_settling_count`"),
+        ("quorate_settled", "docs/reference/metrics.md has no metric `quorate_settled`"),
+        ("quorate_settling_count", "docs/reference/metrics.md has no metric `quorate_settling_count`"),
         ("quorate_round_seconds", "`quorate_round_seconds` is a histogram"),
         ("quorate_settling{storage=\"g1\"}", "`quorate_settling` has no label `storage`"),
         ("sum by (storage) (quorate_settling)", "no metric of the expression has the label `storage`"),
         ("sum by (le) (quorate_round_seconds_count)", "no metric of the expression has the label `le`"),
-        ("quorate_node_verdict{verdict=\"down\"}", "docs/metrics.md does not list the value `down`"),
-        ("quorate_node_votes{vote=~\"down|upp\"}", "docs/metrics.md does not list the value `upp`"),
+        ("quorate_node_verdict{verdict=\"down\"}", "docs/reference/metrics.md does not list the value `down`"),
+        ("quorate_node_votes{vote=~\"down|upp\"}", "docs/reference/metrics.md does not list the value `upp`"),
     ] {
         assert_eq!(check(expression, &known).expect_err(expression), problem, "{expression}");
     }

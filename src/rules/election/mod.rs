@@ -1,7 +1,7 @@
 //! Elects the primary of a repository.
 //!
 //! `decide` takes the facts from one database read and returns what to do. The caller commits that by
-//! compare-and-set, only if the facts have not changed (docs/protocol.md#elections). Praefect decides within one SQL
+//! compare-and-set, only if the facts have not changed (docs/concepts/coordination.md#elections). Praefect decides within one SQL
 //! statement, which is atomic too, but cannot be tested without a database or explain its result.
 //!
 //! Order of candidates: assigned ones first, then those that are not draining, those without a penalty, and higher

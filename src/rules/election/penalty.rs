@@ -1,4 +1,4 @@
-//! Election penalties after a node became unhealthy (docs/election.md).
+//! Election penalties after a node became unhealthy (docs/concepts/elections.md).
 
 use crate::rules::{
     ids::NodeId,

@@ -1,5 +1,5 @@
 //! Finds what a database has forgotten: acknowledged writes and elections that its nodes still know
-//! (docs/restoring.md).
+//! (docs/operations/restore.md).
 //!
 //! A database forgets when an older backup is put back, or when a standby is promoted that lacked the last commits. A
 //! forgotten write does harm only if a replica missed it: the database then takes that replica for an up-to-date one. So

@@ -1,4 +1,4 @@
-//! Detects nodes that lost data (docs/replication.md#lost-data).
+//! Detects nodes that lost data (docs/operations/replicas.md#lost-data).
 //!
 //! A node keeps its epoch log beside its data, so both share the same fate. A new log, or one that went back, means an
 //! empty or an older disk. The database records each node's log, and a node is compared with its record before it

@@ -1,4 +1,4 @@
-//! Detects a stale database: a restored backup that knows less than its nodes (docs/restoring.md).
+//! Detects a stale database: a restored backup that knows less than its nodes (docs/operations/restore.md).
 //!
 //! Each node's fence reports its cluster and the highest epoch that it accepted. If the database never issued an epoch
 //! that high, an older backup has replaced it, and its next elections would reuse epochs. Then nothing is elected and

@@ -1,4 +1,4 @@
-//! From the result of one probe to an opinion about the node (docs/probes.md).
+//! From the result of one probe to an opinion about the node (docs/reference/probes.md).
 //!
 //! [`Evidence`] says what a result means. A crashed process refuses connections, a timeout may have many causes, and
 //! some failures are local. Praefect treats all of them as "not seen". [`Evidence::ErrorRate`] does not come from probes

@@ -1,6 +1,6 @@
 //! The registration and voting state machine of one supervisor.
 //!
-//! Three rules shape it (docs/protocol.md#supervisors):
+//! Three rules shape it (docs/concepts/coordination.md#supervisors):
 //! - After its heartbeat lapsed a supervisor registers as a new incarnation, which starts without votes.
 //! - Votes are written when they change, one write at a time.
 //! - A consensus is published only from votes that were read back from the database.

@@ -1,4 +1,4 @@
-//! Decides when a supervisor is recused: when it cannot trust its own view (docs/health.md).
+//! Decides when a supervisor is recused: when it cannot trust its own view (docs/concepts/health.md).
 //!
 //! It is recused after its event loop stalled or its clock jumped, and while it seems to have lost the network: more
 //! than half of the nodes timed out together. Refused connections are answers, not timeouts.

@@ -66,12 +66,16 @@ write.
 
 #[test]
 fn the_page_lists_all_tables_and_functions() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/database-schema.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/database-schema.md");
     if std::env::var_os("WRITE_DOCS").is_some() {
         std::fs::write(&path, page()).unwrap();
     }
     let found = std::fs::read_to_string(&path).unwrap();
-    assert_eq!(found, page(), "run `WRITE_DOCS=1 cargo test --lib functions` and commit docs/database-schema.md");
+    assert_eq!(
+        found,
+        page(),
+        "run `WRITE_DOCS=1 cargo test --lib functions` and commit docs/reference/database-schema.md"
+    );
 
     let mut made: Vec<String> = FILES.iter().map(|(_, text)| (*text).to_owned()).collect();
     for migration in std::fs::read_dir(folder().join("tables")).unwrap() {
