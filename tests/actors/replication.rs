@@ -16,7 +16,7 @@ use quorate::{
         ids::{RepositoryId, Storage},
         settings::Profile,
     },
-    store::{ChangeFeed, NewRepository, Outcome, RepositoryStore},
+    store::{ChangeFeed, NewRepository, Outcome, RepositoryStore, StoreErrorKind, StoreOp},
     telemetry::{
         Meter, Recorder,
         metrics::{self, Metric},
@@ -459,4 +459,19 @@ async fn invalid_options_are_refused_by_name() {
     let Error::Config(problems) = error else { panic!("{error}") };
     let keys: Vec<&str> = problems.problems.iter().map(|problem| problem.key.as_str()).collect();
     assert_eq!(keys, ["replication.transfers", "replication.deadline"]);
+}
+
+#[actix::test]
+async fn a_copy_that_is_cancelled_while_the_database_is_down_does_not_wait_for_its_claim_to_expire() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    let running = Arc::new(AtomicUsize::new(0));
+    outdated_on_g3(&world, &one, "r").await;
+    let _replication = replicate(&one, hangs(&running)).await;
+    wait::until("a copy runs", LIMIT, || running.load(Ordering::SeqCst) == 1).await;
+    world.store.fail_next(Some(StoreOp::ReplicationEnd), StoreErrorKind::Unreachable, 3);
+    world.node("g3").answers(DEAD);
+    wait::until("it is cancelled", LIMIT, || running.load(Ordering::SeqCst) == 0).await;
+    world.node("g3").answers(Evidence::Serving);
+    wait::until("another copy runs", PROMPTLY, || running.load(Ordering::SeqCst) == 1).await;
 }

@@ -43,9 +43,11 @@ pub(crate) trait StartTransfer: Send + Sync {
     fn finish_writes(&self, replica: &ClaimedReplication) -> BoxFuture<'static, ()>;
 }
 
-/// Attempts to record a result, and the pauses between them. A copy of a large repository should not be lost
-/// because the database was restarted at its end.
-const RECORD: (u32, Backoff) = (6, Backoff::new(Duration::from_millis(250), Duration::from_secs(4)));
+/// How long a claim lasts without renewal. After this time other supervisors continue the work of a dead one.
+pub(super) const LEASE: Duration = Duration::from_secs(10);
+/// Pauses between attempts to record a result. They go on while the claim may last, so that a restart of the database neither wastes a copy
+/// nor leaves a claim behind that writes wait for.
+const RECORD: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(250));
 
 /// Why a transfer failed without an error of the application.
 #[derive(Debug, thiserror::Error)]
@@ -143,26 +145,25 @@ impl Recorder {
     }
 
     async fn record(&self, voter: &Voter, replica: &ClaimedReplication, outcome: Outcome) -> Outcome {
-        let (result, attempts) = match &outcome {
-            Outcome::Copied => (ReplicationResult::Copied, RECORD.0),
+        let result = match &outcome {
+            Outcome::Copied => ReplicationResult::Copied,
             Outcome::Failed { error, pause } => {
-                let why = Causes(error.as_ref()).to_string();
-                (ReplicationResult::Failed { why, pause: *pause }, RECORD.0)
+                ReplicationResult::Failed { why: Causes(error.as_ref()).to_string(), pause: *pause }
             }
-            // The claim expires soon, and a stop should not take long.
-            Outcome::Cancelled(_) => (ReplicationResult::Released, 1),
+            Outcome::Cancelled(_) => ReplicationResult::Released,
         };
-        let mut retry = RECORD.1;
-        for attempt in 1..=attempts {
+        // A stop should not take long.
+        let patience =
+            if matches!(outcome, Outcome::Cancelled(CancelReason::Stopped)) { Duration::ZERO } else { LEASE };
+        let (began, mut retry) = (Instant::now(), RECORD);
+        loop {
             match self.call(|store| store.replication_end(voter, replica, &result)).await {
                 Ok(false) if matches!(outcome, Outcome::Copied) => {
                     return Outcome::Cancelled(CancelReason::NotRecorded);
                 }
                 Ok(_) => return outcome,
-                Err(error) if attempt == attempts => telemetry::replication_query_failed(&error),
-                Err(_) => {
-                    sleep(retry.pause()).await;
-                }
+                Err(error) if began.elapsed() >= patience => break telemetry::replication_query_failed(&error),
+                Err(_) => sleep(retry.pause()).await,
             }
         }
         // The claim expires by itself.

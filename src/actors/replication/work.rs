@@ -4,7 +4,7 @@ use super::{
     last_round::LastRound,
     query::{Answered, Query},
     status::{ReplicationEvent, ReplicationFailure, ReplicationState},
-    transfer::{Ended, NoNodeProtocol, Outcome, Recorder, StartTransfer},
+    transfer::{Ended, LEASE, NoNodeProtocol, Outcome, Recorder, StartTransfer},
 };
 use crate::{
     actors::{
@@ -49,8 +49,6 @@ use tokio::{
     time::sleep,
 };
 
-/// How long a claim lasts without renewal. After this time other supervisors continue the work of a dead one.
-const LEASE: Duration = Duration::from_secs(10);
 /// A copy is repeated at once if its pause would be shorter. A repository that is written to often can only catch up
 /// between two writes, so it needs several quick attempts.
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
