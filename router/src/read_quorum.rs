@@ -25,6 +25,8 @@ const ANNOUNCE: &str = "/quorate.fence.v1.Fence/Announce";
 /// How long a confirmation is reused, and so how stale a read can be.
 const LEASE: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of nodes that are asked about a repository whose replicas are not cached.
+const ASKED_MAX: usize = 9;
 /// Maximum number of repositories with a confirmation.
 const KEPT_MAX: usize = 100_000;
 
@@ -52,8 +54,11 @@ impl Calls {
         nodes: &[NodeHandle<NodeChannel>],
     ) -> Option<NodeHandle<NodeChannel>> {
         let own = nodes.iter().find(|node| *node.storage() == primary.storage)?;
-        // Without a cache of replicas only the primary is known, and its fence checks the read itself.
-        let (needed, asked) = (self.supervisor.read_quorum(target).await.unwrap_or(1), Instant::now());
+        let asked = Instant::now();
+        let (nodes, needed) = match self.supervisor.read_quorum(target).await {
+            Ok(needed) => (nodes.to_vec(), needed),
+            Err(_) => self.quorum_of_unknown_replicas(primary)?,
+        };
         if nodes.len() < needed {
             return None;
         }
@@ -72,6 +77,14 @@ impl Calls {
         }
         confirmed.insert(target.clone(), Confirmation { epoch: primary.epoch, asked });
         Some(own.clone())
+    }
+
+    /// The nodes to ask, and how many must accept. Any two nodes may have taken a write, so that is all but one.
+    fn quorum_of_unknown_replicas(&self, primary: &Primary) -> Option<(Vec<NodeHandle<NodeChannel>>, usize)> {
+        let all = self.supervisor.nodes();
+        let all = all.iter().filter(|node| node.node().virtual_storage == primary.virtual_storage);
+        let needed = all.clone().count().saturating_sub(1).max(1);
+        (needed < ASKED_MAX).then(|| (all.filter(|node| node.is_healthy()).cloned().collect(), needed))
     }
 
     /// `None` if the node does not respond, or its fence knows a later epoch. A node without a fence accepts every epoch.

@@ -37,10 +37,14 @@ async fn until_cached<N>(world: &World<N>, client: &RawClient, read: &str) {
 async fn loses_database<N>(world: &World<N>, read: &str) -> RawClient {
     let client = RawClient::to(world).await;
     until_cached(world, &client, read).await;
+    stop_database(world).await;
+    client
+}
+
+async fn stop_database<N>(world: &World<N>) {
     world.store.fail(None, StoreErrorKind::Unreachable);
     let is_down = || world.supervisor.primary_now(&target("a")).is_some_and(|found| found.source == Source::Failsafe);
     wait::until("the database is known to be down", LIMIT, is_down).await;
-    client
 }
 
 #[actix::test]
@@ -78,6 +82,25 @@ async fn a_router_that_has_lost_the_database_and_most_replicas_serves_no_read() 
     world.store.heal();
     let is_served = async || client.call("Find", &[], b"").await.status.code() == Code::Ok;
     wait::until_async("the database confirms the replica", LIMIT, is_served).await;
+    world.end().await;
+}
+
+#[actix::test]
+async fn without_the_database_and_cached_replicas_a_primary_does_not_confirm_itself() {
+    let world = World::scripted(|options| options.hold = Duration::from_millis(300), async |_| succeeds(b"")).await;
+    let (client, supervisor) = (RawClient::to(&world).await, &world.supervisor);
+    let is_cached =
+        async || supervisor.primary(&target("a")).await.is_ok() && supervisor.primary_now(&target("a")).is_some();
+    wait::until_async("only the primary is cached", LIMIT, is_cached).await;
+    stop_database(&world).await;
+    assert!(supervisor.synced_nodes(&target("a")).await.is_err());
+    world.nodes[2].kill();
+    let is_served = async || client.call("Find", &[], b"").await.status.code() == Code::Ok;
+    wait::until_async("g2 confirms g1", LIMIT, is_served).await;
+    world.nodes[1].kill();
+    let is_refused = async || client.call("Find", &[], b"").await.reason() == reason(Code::Unavailable, "NO_NODE");
+    wait::until_async("g1 serves no more reads", LIMIT, is_refused).await;
+    world.store.heal();
     world.end().await;
 }
 
