@@ -4,8 +4,8 @@ use crate::{error::Error, rules::backoff::Backoff, telemetry};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Pauses between two attempts.
-const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// Pauses between two attempts. They stay short, because after a power cut all clients wait for the next one.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(250));
 
 /// Repeats `attempt` while the database is unavailable, at most for `limit` in total. Other errors are returned at
 /// once. If the last attempt times out, returns the error before it, if there was one.
@@ -66,7 +66,16 @@ mod tests {
         assert!(answer.is_ok() && attempts == 6 && took < Duration::from_secs(4), "{answer:?} {took:?}");
         let (answer, attempts, took) = start(u32::MAX, StoreErrorKind::Unreachable).await;
         assert_eq!(answer.unwrap_err().store_kind(), Some(&StoreErrorKind::Unreachable));
-        assert!((5..12).contains(&attempts) && took <= LIMIT && took > LIMIT / 2, "{attempts} {took:?}");
+        assert!((5..50).contains(&attempts) && took <= LIMIT && took > LIMIT / 2, "{attempts} {took:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_follows_a_slow_recovery_of_the_database_at_once() {
+        let ready = Instant::now() + Duration::from_millis(3_400);
+        let refused = || StoreError::new(StoreOp::Connect, StoreErrorKind::Unreachable).into();
+        let attempt = || async { if Instant::now() < ready { Err(refused()) } else { Ok(()) } };
+        retry_while_unavailable(LIMIT, "open", attempt).await.unwrap();
+        assert!(ready.elapsed() <= Duration::from_millis(250), "{:?}", ready.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
