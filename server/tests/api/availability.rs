@@ -101,7 +101,7 @@ async fn learners_and_unassigned_and_removed_replicas_are_neither_up_to_date_nor
 
 #[actix_web::test]
 async fn the_replication_factor_of_the_remaining_nodes_ends_the_assignment_of_a_removed_one() {
-    let world = World::new().await;
+    let world = World::with_role(Role::Operator).await;
     let storages = ["g1", "g2", "g9"].map(|name| name.parse().unwrap());
     let mut new = NewRepository::new("v".parse().unwrap(), "a".parse().unwrap(), storages.to_vec());
     (new.primary, new.assignments) = (Some("g1".parse().unwrap()), storages.to_vec());

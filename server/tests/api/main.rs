@@ -184,9 +184,8 @@ async fn a_repository_without_a_candidate_is_explained() {
     for name in ["g1", "g2", "g3"] {
         world.dies(name);
     }
-    let explained = world.until("/api/v1/explain?path=a.git", |data| data["writable"] == false).await;
-    let fixes = explained["data"]["fixes"].to_string();
-    assert!(fixes.contains("Start g1"), "{explained}");
+    let is_explained = |data: &Value| data["writable"] == false && data["fixes"].to_string().contains("Start g1");
+    world.until("/api/v1/explain?path=a.git", is_explained).await;
     let lost = world.until("/api/v1/repositories?state=unavailable", |page| page["repositories"][0]["path"] == "a.git");
     lost.await;
     let (status, refused) = world.send(Method::GET, "/api/v1/primary?path=a.git", None).await;
