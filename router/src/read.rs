@@ -223,21 +223,28 @@ impl Calls {
         let PrimaryAnswer { primary, age, source } = found;
         let is_confirmed = match source {
             Source::Fresh => true,
-            // The change feed has missed no check.
-            Source::Memory => {
-                let feed = &self.supervisor.config().feed;
-                age <= feed.check.max(feed.poll) * 2
-            }
+            Source::Memory => self.has_missed_no_check(age),
             Source::Failsafe | Source::Behind => false,
         };
+        let is_alone = wants_primary || (source == Source::Fresh && !self.knows_replicas());
         let mut nodes =
-            if wants_primary { Vec::new() } else { self.supervisor.synced_nodes(target).await.unwrap_or_default() };
+            if is_alone { Vec::new() } else { self.supervisor.synced_nodes(target).await.unwrap_or_default() };
         let is_source = is_confirmed && nodes.iter().any(|node| *node.storage() == primary.storage);
         if nodes.is_empty() {
             // A lookup names no primary that lacks writes.
             nodes.extend(self.supervisor.node(&NodeId::new(primary.virtual_storage.clone(), primary.storage.clone())));
         }
         Replicas { primary, is_source, nodes, stale: (!is_confirmed).then_some(age) }
+    }
+
+    fn has_missed_no_check(&self, age: Duration) -> bool {
+        let feed = &self.supervisor.config().feed;
+        age <= feed.check.max(feed.poll) * 2
+    }
+
+    /// Whether the cached replicas are current. After a partition the database responds before the change feed has caught up.
+    fn knows_replicas(&self) -> bool {
+        self.supervisor.feed_lag().is_some_and(|lag| self.has_missed_no_check(lag))
     }
 
     /// While no node can take over, up-to-date replicas can still be read under the recorded epoch. Its primary may lack writes.
@@ -247,6 +254,9 @@ impl Calls {
         }
         let facts = self.supervisor.repository(target).await.ok()?.facts;
         let primary = Arc::new(facts.led_by(facts.primary.clone()?, facts.epoch));
+        if !self.knows_replicas() {
+            return None;
+        }
         let nodes = self.supervisor.synced_nodes(target).await.ok().filter(|nodes| !nodes.is_empty())?;
         let stale = self.supervisor.stale_database().map(|_| Duration::ZERO);
         Some(Replicas { primary, is_source: false, nodes, stale })

@@ -333,6 +333,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         self.inner.synced.status()
     }
 
+    /// How far the caches may be behind the database. `None`: the change feed is interrupted, and [`Supervisor::synced_nodes`] may
+    /// return what was known before.
+    #[must_use]
+    pub fn feed_lag(&self) -> Option<Duration> {
+        self.inner.synced.age()
+    }
+
     /// Cache statistics of lookups of up-to-date storages, by virtual storage.
     #[must_use]
     pub fn synced_counts(&self) -> BTreeMap<VirtualStorage, Counts> {

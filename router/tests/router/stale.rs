@@ -8,7 +8,7 @@ use super::{
 use quorate::{
     fencing::{AnnounceOptions, announce},
     rules::{cache::Source, election::Primary, epoch::Epoch, ids::NodeId},
-    store::StoreErrorKind,
+    store::{StoreErrorKind, StoreOp},
     testing::wait,
 };
 use std::time::Duration;
@@ -152,6 +152,25 @@ async fn without_the_database_and_the_primary_no_replica_serves_reads() {
     assert_eq!(client.call("Find", &[], b"").await.reason(), reason(Code::Unavailable, "NO_NODE"));
     assert_eq!(world.seen("Find"), []);
     world.store.heal();
+    world.end().await;
+}
+
+#[actix::test]
+async fn after_a_partition_no_replica_serves_reads_until_the_change_feed_has_caught_up() {
+    let (world, client) = without_database(true).await;
+    world.nodes[0].kill();
+    let reached = async || world.supervisor.synced_nodes(&target("a")).await.unwrap().len();
+    wait::until_async("g1 is out of reach", LIMIT, async || reached().await == 2).await;
+    world.store.heal();
+    for feed in [StoreOp::ChangesListen, StoreOp::ChangesSince] {
+        world.store.fail(Some(feed), StoreErrorKind::Unreachable);
+    }
+    assert!(world.supervisor.repository(&target("a")).await.is_ok());
+    assert_eq!(client.call("Find", &[], b"").await.reason(), reason(Code::Unavailable, "NO_NODE"));
+    assert_eq!(world.seen("Find"), []);
+    world.store.heal();
+    let is_served = async || client.call("Find", &[], b"").await.status.code() == Code::Ok;
+    wait::until_async("a replica serves the read", LIMIT, is_served).await;
     world.end().await;
 }
 

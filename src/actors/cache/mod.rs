@@ -307,6 +307,10 @@ impl<K: Kind> Cache<K> {
     pub fn is_down(&self) -> bool {
         self.down.load(Ordering::Acquire)
     }
+    /// The time since the change feed was last checked, while that keeps the cache fresh.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        self.source(false).map(|(_, age)| age)
+    }
     /// Whether the change feed keeps the cache fresh, so that a hit is as good as a read.
     #[must_use]
     pub fn is_live(&self) -> bool {
