@@ -10,7 +10,7 @@ use quorate::{
     Error, Supervisor,
     rules::{
         election::Target,
-        ids::{RelativePath, RepositoryId, Storage},
+        ids::{NodeId, RelativePath, RepositoryId, Storage},
     },
     store::NewRepository,
 };
@@ -32,15 +32,25 @@ pub(super) async fn replication_factor<C: Clone + Send + Sync + 'static>(
     // Removed nodes count, because the change ends their assignments.
     let mut before = supervisor.assignments(&target).await?;
     let configured = before.len();
+    let latest =
+        facts.replicas.iter().filter(|replica| !replica.marked && Some(replica.generation) == facts.generation);
+    let latest: BTreeSet<Storage> = latest.map(|replica| replica.storage.clone()).collect();
+    let is_configured =
+        |storage: &Storage| supervisor.node(&NodeId::new(facts.virtual_storage.clone(), storage.clone())).is_some();
+    let warning = if latest.is_empty() || latest.iter().any(is_configured) {
+        String::new()
+    } else {
+        format!(" The last write is only on nodes that are not configured ({}): keep their data.", names(&latest))
+    };
     before.extend(facts.assignments.into_iter().filter(|_| !supervisor.takes_unfenced()));
     let copies = |of: &BTreeSet<Storage>| format!("{} ({})", of.len(), names(of));
     if usize::try_from(factor) == Ok(before.len()) && before.len() == configured {
         return Ok(Prepared::nothing(format!("The replication factor is {} already.", copies(&before))));
     }
-    let text = format!("The replication factor changes from {} to {factor}.", copies(&before));
+    let text = format!("The replication factor changes from {} to {factor}.{warning}", copies(&before));
     Ok(Prepared::new(text, copies(&before), async move {
         let after = supervisor.replication_factor_reset(&target, factor).await?;
-        Ok(done(format!("The replication factor is {}.", copies(&after)), copies(&after)))
+        Ok(done(format!("The replication factor is {}.{warning}", copies(&after)), copies(&after)))
     }))
 }
 

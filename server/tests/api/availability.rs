@@ -5,6 +5,7 @@ use actix_web::http::StatusCode;
 use quorate::{
     rules::{
         election::Target,
+        epoch::Generation,
         ids::{NodeId, RepositoryId},
         inspection::DEMAND_TTL,
         quorum::{Access, WriteQuorum},
@@ -111,6 +112,20 @@ async fn the_replication_factor_of_the_remaining_nodes_ends_the_assignment_of_a_
     let explained = world.get("/api/v1/explain?path=a").await["data"].take();
     assert_eq!(explained["availability"]["wanted"], 2, "{explained}");
     assert_eq!(world.done("2", &factor).await["changes"], false);
+}
+
+#[actix_web::test]
+async fn a_replication_factor_that_drops_the_only_nodes_with_the_last_write_says_so() {
+    let world = World::with_role(Role::Operator).await;
+    let storages = ["g1", "g9"].map(|name| name.parse().unwrap());
+    let mut new = NewRepository::new("v".parse().unwrap(), "a".parse().unwrap(), storages.to_vec());
+    (new.primary, new.assignments) = (Some("g1".parse().unwrap()), storages.to_vec());
+    let id = world.supervisor.repository_create(&new).await.unwrap().repository;
+    let fence = world.supervisor.primary(&Target::Id(id)).await.unwrap().fence();
+    world.supervisor.generation_set(id, fence.as_ref(), &storages[1], Generation(1)).await.unwrap();
+    let done =
+        world.done("1", &json!({ "do": "replication-factor", "repository": { "path": "a" }, "factor": 1 })).await;
+    assert!(done["text"].as_str().unwrap().contains("only on nodes that are not configured (g9)"), "{done}");
 }
 
 #[actix_web::test]
