@@ -32,6 +32,14 @@ fn primary(cluster: &Cluster, path: &str) -> model::Primary {
     serde_json::from_value(data(cluster, &["primary", path])).unwrap()
 }
 
+/// Until then a lookup can fail.
+fn until_replaced(cluster: &Cluster, old: &str) {
+    until("it has a successor", || {
+        let found = serde_json::from_str::<Value>(&cluster.ask(&["primary", BUSY, "-o", "json"]).1);
+        found.is_ok_and(|found| found["data"]["storage"].as_str().is_some_and(|new| new != old))
+    });
+}
+
 fn act(cluster: &Cluster, arguments: &[&str]) -> String {
     let (code, said, errors) = cluster.run(&[&["dev"], arguments].concat());
     assert_eq!(code, 0, "{arguments:?}: {errors}");
@@ -84,7 +92,7 @@ fn d01_a_thawed_primary_acknowledges_nothing() {
     up_to_date(&cluster);
     let old = primary(&cluster, BUSY);
     act(&cluster, &["freeze", &old.storage]);
-    until("it has a successor", || primary(&cluster, BUSY).storage != old.storage);
+    until_replaced(&cluster, &old.storage);
     act(&cluster, &["restart", &old.storage]);
     up_to_date(&cluster);
 
@@ -193,7 +201,7 @@ fn d06_votes_from_before_a_long_freeze_do_not_count() {
         assert_ne!(verdict, "healthy");
         down == 3
     });
-    until("it has a successor", || primary(&cluster, BUSY).storage != node);
+    until_replaced(&cluster, &node);
     let history = data(&cluster, &["history", "--type", "node", "--node", &node]);
     assert_eq!(history[0]["verdict"], "unhealthy", "{history}");
     assert_eq!(cluster.interrupt(), Some(0));
@@ -205,7 +213,7 @@ fn d06_contrast_votes_from_before_a_short_freeze_count() {
     until("s1 votes it down", || votes(&cluster, &node).1 == 1);
     assert_eq!(votes(&cluster, &node).0, "healthy");
     (2..=3).for_each(|supervisor| cluster.signal_supervisor(supervisor, Signal::CONT));
-    until("it has a successor", || primary(&cluster, BUSY).storage != node);
+    until_replaced(&cluster, &node);
     assert_eq!(cluster.interrupt(), Some(0));
 }
 
@@ -232,7 +240,7 @@ fn d21_a_supervisor_restarted_within_a_second_votes_at_once() {
     // With two voters both are needed for a failover.
     let node = primary(&cluster, BUSY).storage;
     act(&cluster, &["kill", &node]);
-    until("it has a successor", || primary(&cluster, BUSY).storage != node);
+    until_replaced(&cluster, &node);
     assert_eq!(data(&cluster, &["supervisors"]).as_array().unwrap().len(), 2);
     assert_eq!(cluster.interrupt(), Some(0));
 }

@@ -282,27 +282,37 @@ impl Cluster {
         self.process(name).is_some_and(|process| kill_process(process, Signal::KILL).is_ok())
     }
     pub(crate) fn kill_supervisor(&self, number: u32) {
-        self.signal_supervisor(number, Signal::KILL);
+        self.end_supervisor(number, Signal::KILL);
     }
     pub(crate) fn signal_supervisor(&self, number: u32, signal: Signal) {
         kill_process(self.supervisor(number), signal).unwrap();
     }
     /// Stops it as a service manager does.
     pub(crate) fn stop_supervisor(&mut self, number: u32) {
+        self.end_supervisor(number, Signal::TERM);
+    }
+    /// Its ports are in use until its last thread has ended. Its parent may not collect it.
+    fn end_supervisor(&self, number: u32, signal: Signal) {
         let process = self.supervisor(number);
-        kill_process(process, Signal::TERM).unwrap();
-        let stat = format!("/proc/{}/stat", process.as_raw_nonzero());
-        // Its parent may not have collected it.
+        kill_process(process, signal).unwrap();
         until("the supervisor ends", || {
-            fs::read_to_string(&stat).is_ok_and(|it| it.contains(") Z")) || fs::metadata(&stat).is_err()
+            let threads = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
+            let mut states =
+                threads.into_iter().flatten().flatten().map(|it| fs::read_to_string(it.path().join("stat")));
+            states.all(|state| state.is_err() || state.is_ok_and(|state| state.contains(") Z")))
         });
     }
     pub(crate) fn start_supervisor(&mut self, number: u32) {
         let mut command = Command::new(PROGRAM);
         command.args(["serve", "--with-parent", "--config"]).arg(self.folder().join(format!("s{number}.toml")));
-        self.restarted.push(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        let log = self.runtime.path().join(format!("s{number}.log"));
+        self.restarted.push(command.stdin(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
         let socket = self.folder().join(format!("s{number}.sock")).display().to_string();
-        until("the supervisor votes", || with(&[("QUORATE_SERVER", &socket)], &["supervisors"]).0 == 0);
+        until("the supervisor votes", || {
+            let ended = self.restarted.last_mut().unwrap().try_wait().unwrap();
+            assert_eq!(ended, None, "{}", fs::read_to_string(&log).unwrap());
+            with(&[("QUORATE_SERVER", &socket)], &["supervisors"]).0 == 0
+        });
     }
     pub(crate) fn interrupt(mut self) -> Option<i32> {
         signal(&self.child, Signal::INT);
