@@ -29,12 +29,15 @@ const CRATES: [(&str, &str, &str); 3] = [
 pub(crate) fn run(name: &str, check: bool) -> Result<bool, Box<dyn Error>> {
     let root = root()?;
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), Into::into);
+    // `RUSTC_BOOTSTRAP` would invalidate the dependencies of other builds.
+    let target = target.join("public-api");
     let mut current = true;
     for (package, library, folder) in CRATES {
         let done = Command::new("cargo")
             .args(["rustdoc", "--lib", "--all-features", "--locked", "-p", package])
             .args(["--", "-Zunstable-options", "--output-format=json", "--document-hidden-items"])
             .env("RUSTC_BOOTSTRAP", "1")
+            .env("CARGO_TARGET_DIR", &target)
             .current_dir(&root)
             .status()?;
         if !done.success() {
