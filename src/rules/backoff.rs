@@ -7,14 +7,16 @@ use std::time::Duration;
 
 /// Pauses of which each is twice as long as the one before, up to a longest one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     first: Duration,
     longest: Duration,
     next: Duration,
 }
 
 impl Backoff {
-    pub(crate) const fn new(first: Duration, longest: Duration) -> Self {
+    /// Begins with `first`.
+    #[must_use]
+    pub const fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest, next: first }
     }
 
@@ -24,19 +26,20 @@ impl Backoff {
     }
 
     /// The next pause.
-    pub(crate) const fn next(&self) -> Duration {
+    #[must_use]
+    pub const fn next(&self) -> Duration {
         self.next
     }
 
     /// Returns the next pause, and doubles the one after it.
-    pub(crate) fn pause(&mut self) -> Duration {
+    pub fn pause(&mut self) -> Duration {
         let pause = self.next;
         self.next = pause.saturating_mul(2).clamp(self.first, self.longest);
         pause
     }
 
     /// Begins with the first pause again.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.next = self.first;
     }
 

@@ -25,7 +25,8 @@
 #![deny(clippy::disallowed_types, clippy::float_arithmetic, clippy::arithmetic_side_effects, clippy::indexing_slicing)]
 
 pub mod address;
-pub(crate) mod backoff;
+#[doc(hidden)]
+pub mod backoff;
 pub mod cache;
 pub mod election;
 pub mod epoch;
