@@ -1,0 +1,169 @@
+//! A replica under another node's claim: it reports to the primary, joins it for a copier, and imports on a supervisor's order.
+
+use super::{
+    CallId, Claim, Effect, Entry, Kind, Position, Refusal, Round, Route, SnapshotHeader, State, Status, WINDOW,
+    io::Step,
+    local::{Local, Task},
+};
+use quorate::rules::time::Timestamp;
+use std::time::Duration;
+
+/// The interval at which a replica asks to join.
+const JOIN_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct Backup {
+    /// The latest message of the primary.
+    round: Option<Round>,
+    /// What the primary has, while it takes over.
+    recovering: Option<State>,
+    has_gap: bool,
+    /// The last status that the primary has got. `None`: it waits for one.
+    reported: Option<Status>,
+    order: Option<Order>,
+    fetch: Option<Fetch>,
+}
+
+/// A copier's call.
+struct Order {
+    call: CallId,
+    ticket: u64,
+    route: Route,
+    /// The primary's position when this replica joined.
+    joined_at: Option<Position>,
+    ask_at: Timestamp,
+}
+
+/// A snapshot that was asked for, and whose import has not begun.
+struct Fetch {
+    ticket: u64,
+    header: Option<SnapshotHeader>,
+}
+
+impl Backup {
+    pub(super) fn is_idle(&self) -> bool {
+        self.order.is_none() && self.fetch.is_none()
+    }
+
+    /// Ends what was begun under an earlier claim.
+    pub(super) fn end<B>(self, step: &mut Step<B>) {
+        if let Some(order) = self.order {
+            step.emit(Effect::Refuse(order.call, Refusal::Interrupted));
+        }
+        if let Some(fetch) = self.fetch {
+            step.emit(Effect::DropSnapshot(fetch.ticket));
+        }
+    }
+
+    pub(super) fn receive<B: Clone>(
+        &mut self,
+        step: &mut Step<B>,
+        local: &mut Local<B>,
+        claim: &Claim,
+        kind: Kind<Vec<Entry<B>>>,
+    ) {
+        match kind {
+            Kind::Recover { round, state } if self.is_latest(round) => {
+                (self.round, self.recovering, self.reported) = (Some(round), Some(state), None);
+            }
+            Kind::Append { round, after, entries, record } => {
+                if self.is_latest(round) {
+                    (self.round, self.recovering, self.reported) = (Some(round), None, None);
+                }
+                if self.fetch.is_none() {
+                    local.receive(entries);
+                }
+                self.has_gap = local.received().is_some_and(|received| received.index < after);
+                let record = record.map(|generation| (claim.epoch, generation));
+                if record > local.durable.recorded {
+                    local.persist(step, |durable| durable.recorded = record);
+                }
+            }
+            Kind::Joined { ticket, position } => {
+                if let Some(order) = self.order.as_mut().filter(|order| order.ticket == ticket) {
+                    order.joined_at = Some(position);
+                }
+            }
+            Kind::Recover { .. } | Kind::Status(_) | Kind::Tail(_) | Kind::Join { .. } | Kind::Superseded => {}
+        }
+    }
+
+    fn is_latest(&self, round: Round) -> bool {
+        self.round.is_none_or(|known| known.run != round.run || known.number <= round.number)
+    }
+
+    pub(super) fn catch_up<B: Clone>(&mut self, step: &mut Step<B>, local: &mut Local<B>, call: CallId, route: Route) {
+        let order = Order { call, ticket: local.new_id(), route, joined_at: None, ask_at: step.now };
+        if let Some(earlier) = self.order.replace(order) {
+            step.emit(Effect::Refuse(earlier.call, Refusal::Interrupted));
+        }
+    }
+
+    pub(super) fn forget(&mut self, call: CallId) {
+        self.order.take_if(|order| order.call == call);
+    }
+
+    pub(super) fn import<B: Clone>(&mut self, step: &mut Step<B>, local: &mut Local<B>, claim: Claim, replaces: State) {
+        if !self.is_importing(local) && local.state() == replaces {
+            let ticket = local.new_id();
+            self.fetch = Some(Fetch { ticket, header: None });
+            step.emit(Effect::FetchSnapshot(ticket, claim));
+        }
+    }
+
+    pub(super) fn snapshot(&mut self, ticket: u64, header: Option<SnapshotHeader>) {
+        if self.fetch.take_if(|fetch| fetch.ticket == ticket).is_some() && header.is_some() {
+            self.fetch = Some(Fetch { ticket, header });
+        }
+    }
+
+    fn is_importing<B>(&self, local: &Local<B>) -> bool {
+        self.fetch.is_some() || matches!(local.task, Some(Task::Import { .. }))
+    }
+
+    pub(super) fn advance<B: Clone>(&mut self, step: &mut Step<B>, local: &mut Local<B>, claim: &Claim) {
+        if let Some(Fetch { ticket, header: Some(header) }) = self.fetch
+            && local.task.is_none()
+        {
+            self.fetch = None;
+            local.import(step, ticket, header);
+        }
+        self.report(step, local, claim);
+        let Some((order, primary)) = self.order.as_mut().zip(claim.primary.as_ref()) else { return };
+        if order.joined_at.zip(local.certain()).is_some_and(|(position, history)| history.contains(position)) {
+            step.emit(Effect::CaughtUp(order.call));
+            self.order = None;
+        } else if step.repeats(&mut order.ask_at, || JOIN_INTERVAL) {
+            step.send(primary, claim, Kind::Join { ticket: order.ticket, route: order.route.clone() });
+        }
+    }
+
+    /// Responds to the primary, and tells it of each change.
+    fn report<B: Clone>(&mut self, step: &mut Step<B>, local: &Local<B>, claim: &Claim) {
+        let Some((round, primary)) = self.round.zip(claim.primary.as_ref()) else { return };
+        let status = Status {
+            round,
+            state: local.state(),
+            received: local.received().map_or(0, |received| received.index),
+            has_gap: self.has_gap,
+            is_importing: self.is_importing(local),
+            recorded: local
+                .durable
+                .recorded
+                .filter(|(epoch, _)| *epoch == claim.epoch)
+                .map(|(_, generation)| generation),
+            dissent: local.dissent,
+        };
+        // A primary that takes over would miss the write in progress.
+        if self.reported == Some(status) || (self.recovering.is_some() && local.is_busy()) {
+            return;
+        }
+        self.reported = Some(status);
+        let tail = self.recovering.and_then(State::position).zip(local.certain());
+        let tail = tail.filter(|(theirs, history)| history.contains(*theirs) && history.head() != *theirs);
+        let kind = tail.map_or(Kind::Status(status), |(theirs, history)| {
+            Kind::Tail(theirs.index + 1..history.head().index.min(theirs.index + WINDOW) + 1)
+        });
+        step.send(primary, claim, kind);
+    }
+}

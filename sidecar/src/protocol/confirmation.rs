@@ -1,0 +1,244 @@
+//! Holds each response until every replica that can be elected has what it may show.
+//!
+//! The primary keeps `members`, a superset of the database's in-sync set. While all of them confirm, the database is not needed. Otherwise
+//! the database drops the missing ones from the in-sync set first, and the members follow.
+
+use super::{
+    CallId, Effect, GRACE, History, Refusal, Reply, Request, RequestKind, Route,
+    io::Step,
+    local::Local,
+    peer::{Mark, Peer},
+};
+use quorate::rules::{backoff::Backoff, epoch::Generation, ids::Storage, time::Timestamp};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+/// How long the database may take, and how long the members may take to store its reply.
+const REPLY_WITHIN: Duration = Duration::from_secs(5);
+const RECORDED_WITHIN: Duration = Duration::from_secs(1);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+
+pub(super) type Peers = BTreeMap<Storage, Peer>;
+
+/// The replicas that must confirm, with the primary, and the write quorum.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Members {
+    pub(super) names: BTreeSet<Storage>,
+    pub(super) copies: usize,
+}
+
+/// What happens when a position is confirmed.
+pub(super) enum Held<B> {
+    Response(CallId, B),
+    Message(CallId),
+    Nothing,
+}
+
+struct Waiter<B> {
+    held: Held<B>,
+    mark: Mark,
+    /// When to stop waiting for the members that are not needed.
+    due: Timestamp,
+}
+
+/// An acknowledgement in the database, from the request until the members have stored the reply.
+struct Change {
+    id: u64,
+    /// What all replicas named in the request had confirmed.
+    covers: Mark,
+    /// The reply may be older than their records in the database.
+    joined: BTreeSet<Storage>,
+    reply: Option<(Generation, Members)>,
+    until: Timestamp,
+}
+
+pub(super) struct Confirmation<B> {
+    /// `None`: unknown.
+    pub(super) members: Option<Members>,
+    /// The current round.
+    pub(super) round: u64,
+    /// In the order of their marks.
+    waiters: VecDeque<Waiter<B>>,
+    /// When replicas that are as fast as the primary will have applied all entries.
+    expected: Timestamp,
+    change: Option<Change>,
+    /// After a failed change: the round that shows which replicas are still there, and how long to wait for it.
+    roll_call: (u64, Timestamp),
+    retry: Backoff,
+    retry_at: Timestamp,
+}
+
+impl<B: Clone> Confirmation<B> {
+    pub(super) fn new(members: Option<Members>) -> Self {
+        let (round, waiters, expected, change, roll_call, retry_at) = Default::default();
+        Self { members, round, waiters, expected, change, roll_call, retry: RETRY, retry_at }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.waiters.is_empty() || self.change.is_some()
+    }
+
+    pub(super) fn holds_responses(&self) -> bool {
+        self.waiters.iter().any(|waiter| matches!(waiter.held, Held::Response(..)))
+    }
+
+    /// The number of entries up to `head` that are not confirmed.
+    pub(super) fn backlog(&self, head: u64) -> u64 {
+        self.waiters.front().map_or(0, |oldest| (head + 1).saturating_sub(oldest.mark.index))
+    }
+
+    pub(super) fn is_member(&self, name: &Storage) -> bool {
+        self.members.as_ref().is_some_and(|members| members.names.contains(name))
+    }
+
+    /// Whether a call has waited for its quorum longer than it should.
+    pub(super) fn is_overdue(&self, now: Timestamp) -> bool {
+        self.waiters.front().is_some_and(|oldest| oldest.due <= now)
+    }
+
+    /// The generation that this replica is to store.
+    pub(super) fn record(&self, name: &Storage) -> Option<Generation> {
+        let (generation, members) = self.change.as_ref()?.reply.as_ref()?;
+        members.names.contains(name).then_some(*generation)
+    }
+
+    pub(super) fn start_round(&mut self) -> u64 {
+        self.round += 1;
+        self.round
+    }
+
+    pub(super) fn hold(&mut self, now: Timestamp, held: Held<B>, mark: Mark) {
+        let mark = self.waiters.back().map_or(mark, |last| last.mark.max(mark));
+        self.waiters.push_back(Waiter { held, mark, due: self.expected.max(now).after(GRACE) });
+    }
+
+    /// The primary has logged this entry, whose write `took` so long. Replicas get as much time.
+    pub(super) fn logged(&mut self, now: Timestamp, index: u64, took: Duration) {
+        self.expected = self.expected.max(now).after(took);
+        let behind_it = self.waiters.iter_mut().rev().take_while(|waiter| waiter.mark.index == index);
+        behind_it.for_each(|waiter| waiter.due = self.expected.after(GRACE));
+    }
+
+    /// A write's position is still confirmed without its call, so that the backlog stays bounded.
+    pub(super) fn forget(&mut self, call: CallId) {
+        self.waiters.retain(|waiter| !matches!(waiter.held, Held::Message(of) if of == call));
+        let responses =
+            self.waiters.iter_mut().filter(|waiter| matches!(waiter.held, Held::Response(of, _) if of == call));
+        responses.for_each(|waiter| waiter.held = Held::Nothing);
+    }
+
+    /// Ends the writes that wait.
+    pub(super) fn end(self, step: &mut Step<B>) {
+        for waiter in self.waiters {
+            if let Held::Response(call, _) = waiter.held {
+                step.emit(Effect::Refuse(call, Refusal::Interrupted));
+            }
+        }
+    }
+
+    pub(super) fn join(&mut self, name: &Storage) {
+        if let Some(members) = &mut self.members {
+            members.names.insert(name.clone());
+        }
+        if let Some(change) = &mut self.change {
+            change.joined.insert(name.clone());
+        }
+    }
+
+    /// The database may have gone back to a larger in-sync set, and replies from before no longer count.
+    pub(super) fn new_era(&mut self) {
+        (self.members, self.change) = (None, None);
+    }
+
+    pub(super) fn reply(&mut self, step: &mut Step<B>, local: &mut Local<B>, route: &Route, id: u64, reply: Reply) {
+        let Some(change) = self.change.as_mut().filter(|change| change.id == id && change.reply.is_none()) else {
+            return;
+        };
+        let Reply::Acknowledged { generation, in_sync, copies } = reply else { return self.fail(step.now) };
+        local.persist(step, |durable| durable.recorded = Some((route.claim.epoch, generation)));
+        change.reply = Some((generation, Members { names: in_sync, copies }));
+        change.until = step.now.after(RECORDED_WITHIN);
+    }
+
+    fn fail(&mut self, now: Timestamp) {
+        self.change = None;
+        self.roll_call = (self.start_round(), now.after(GRACE));
+        self.retry_at = now.after(self.retry.pause());
+    }
+
+    pub(super) fn advance(&mut self, step: &mut Step<B>, local: &mut Local<B>, route: &Route, peers: &mut Peers) {
+        self.finish_change(step, peers);
+        let Some(head) = local.certain().map(|history| Mark { index: history.head().index, round: self.round }) else {
+            return;
+        };
+        if let Some(members) =
+            self.members.as_ref().filter(|members| members.names.len() >= members.copies.max(route.copies))
+        {
+            let mut others = members.names.iter().filter(|name| **name != local.name);
+            let confirmed = others.try_fold(head, |all, name| Some(all.min(peers.get(name)?.confirmed?)));
+            self.release(step, confirmed);
+        }
+        let quorum = local.certain().and_then(|history| self.quorum(step, history, route, peers));
+        if let Some(mut names) = quorum {
+            let covers = names.iter().filter_map(|name| peers.get(name)?.confirmed).fold(head, Mark::min);
+            let (id, until) = (local.new_id(), step.now.after(REPLY_WITHIN));
+            self.change = Some(Change { id, covers, joined: BTreeSet::new(), reply: None, until });
+            names.insert(local.name.clone());
+            step.emit(Effect::Ask(Request { claim: route.claim.clone(), id, kind: RequestKind::Acknowledge(names) }));
+            step.wake_at(until);
+        }
+    }
+
+    fn release(&mut self, step: &mut Step<B>, confirmed: Option<Mark>) {
+        let Some(confirmed) = confirmed else { return };
+        while let Some(waiter) = self.waiters.pop_front_if(|waiter| confirmed.covers(waiter.mark)) {
+            match waiter.held {
+                Held::Response(call, response) => step.emit(Effect::Respond(call, response)),
+                Held::Message(call) => step.emit(Effect::Release(call)),
+                Held::Nothing => {}
+            }
+        }
+    }
+
+    /// The other replicas for which the oldest waiter is to be acknowledged in the database, if that is due.
+    fn quorum(&self, step: &mut Step<B>, history: &History, route: &Route, peers: &Peers) -> Option<BTreeSet<Storage>> {
+        let oldest =
+            self.waiters.front().filter(|oldest| self.change.is_none() && oldest.mark.index <= history.head().index)?;
+        let (round, due) = self.roll_call;
+        let mark = oldest.mark.max(Mark { index: 0, round });
+        let asked = || peers.iter().filter(|(name, _)| self.members.is_none() || self.is_member(name));
+        let is_awaited = asked().any(|(_, peer)| !peer.has(mark) && peer.is_awaited(history));
+        if (is_awaited && !step.has_reached(oldest.due.max(due))) || !step.has_reached(self.retry_at) {
+            return None;
+        }
+        let names: BTreeSet<Storage> =
+            asked().filter(|(_, peer)| peer.has(mark)).map(|(name, _)| name.clone()).collect();
+        (names.len() + 1 >= route.copies).then_some(names)
+    }
+
+    /// Adopts the database's reply once each replica in it has stored the generation: no later write would correct a restored database.
+    fn finish_change(&mut self, step: &mut Step<B>, peers: &mut Peers) {
+        let is_recorded = |change: &mut Change| {
+            change.reply.as_ref().is_some_and(|(generation, members)| {
+                let mut others = members.names.iter().filter_map(|name| peers.get(name));
+                others.all(|peer| peer.status.is_some_and(|status| status.recorded >= Some(*generation)))
+            })
+        };
+        if let Some(Change { covers, joined, reply: Some((_, mut members)), .. }) = self.change.take_if(is_recorded) {
+            members.names.extend(joined);
+            let dropped = peers.iter_mut().filter(|(name, _)| self.is_member(name) && !members.names.contains(*name));
+            dropped.for_each(|(_, peer)| peer.dropped(step.now));
+            (self.members, self.retry) = (Some(members), RETRY);
+            self.release(step, Some(covers));
+        } else if self.change.as_ref().is_some_and(|change| step.has_reached(change.until)) {
+            self.fail(step.now);
+        }
+    }
+
+    /// Whether the primary must keep track of this replica although no router names it.
+    pub(super) fn needs(&self, name: &Storage) -> bool {
+        self.change.is_some() || self.is_member(name)
+    }
+}

@@ -1,0 +1,42 @@
+//! Primary-backup replication of one repository, as a state machine without clock, randomness or I/O.
+//!
+//! A driver passes each [`Input`] to [`Replica::handle`] and carries out the [`Effect`]s in their order. `sidecar/README.md` has the rules.
+//!
+//! | file | job |
+//! |---|---|
+//! | `replica` | the fence, and the role that follows from it |
+//! | `local` | this node's log and service |
+//! | `backup` | follows a primary: replay, join, import |
+//! | `takeover` | what a new or restarted primary does before it serves |
+//! | `primary` | executes calls |
+//! | `peer` | replicates the log to one replica |
+//! | `confirmation` | holds responses until their position is confirmed, and keeps the members |
+//! | `requests` | whether a write that is not in the request table may be executed |
+//! | `position`, `messages`, `io` | the vocabulary: of the log, between nodes, and with the driver |
+//!
+//! `B` is the driver's handle of a request or response, which the protocol only passes on.
+
+mod backup;
+mod confirmation;
+mod io;
+mod local;
+mod messages;
+mod peer;
+mod position;
+mod primary;
+mod replica;
+mod requests;
+mod takeover;
+
+pub use io::{Call, CallId, Durable, Effect, Executed, Input, Output, Refusal, SnapshotHeader, Stored, Write};
+pub use messages::{Claim, Dissent, Entry, Kind, Logged, Message, Reply, Request, RequestKind, Round, Route, Status};
+pub use position::{Doubt, History, Position, State};
+pub use replica::{Replica, Suspended};
+pub use requests::{REQUEST_TTL, RequestId, Retry, TRANSIT_MAX};
+
+use std::time::Duration;
+
+/// How much longer than the primary a replica may take before it is left behind.
+const GRACE: Duration = Duration::from_millis(200);
+/// Maximum number of entries that are on their way to one replica.
+const WINDOW: u64 = 256;

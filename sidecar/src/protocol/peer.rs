@@ -1,0 +1,219 @@
+//! What a primary knows about one replica, and what it sends there.
+
+use super::{Dissent, GRACE, History, Kind, Position, Round, State, Status, WINDOW, io::Step};
+use quorate::rules::{backoff::Backoff, epoch::Generation, time::Timestamp};
+use std::{ops::Range, time::Duration};
+
+/// The pauses between messages to a replica that makes no progress.
+const PROBE: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// The pauses between orders to import.
+const IMPORT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+/// The pauses before a replica that was dropped may join again.
+const REJOIN: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+/// A replica that has been a member for this long gets the shortest pause again.
+const STEADY_AFTER: Duration = Duration::from_secs(60);
+/// The silence after which a replica is left alone, unless a call waits for it.
+const SILENT_AFTER: Duration = Duration::from_secs(3);
+
+/// A point that replicas must have passed: an index of the log, and a round that shows that they still follow this primary.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) index: u64,
+    pub(super) round: u64,
+}
+
+impl Mark {
+    pub(super) fn covers(self, other: Mark) -> bool {
+        self.index >= other.index && self.round >= other.round
+    }
+    pub(super) fn max(self, other: Mark) -> Mark {
+        Mark { index: self.index.max(other.index), round: self.round.max(other.round) }
+    }
+    pub(super) fn min(self, other: Mark) -> Mark {
+        Mark { index: self.index.min(other.index), round: self.round.min(other.round) }
+    }
+}
+
+/// What the primary wants from one replica now.
+pub(super) struct Wanted {
+    pub(super) round: Round,
+    pub(super) record: Option<Generation>,
+    /// Whether a call waits for replicas.
+    pub(super) is_urgent: bool,
+}
+
+/// A replica that wants to become a member must reach `index` soon after `since`.
+struct Trial {
+    ticket: u64,
+    index: u64,
+    since: Timestamp,
+}
+
+pub(super) struct Peer {
+    /// What it has confirmed to this run.
+    pub(super) confirmed: Option<Mark>,
+    pub(super) status: Option<Status>,
+    /// When the last message came. `None` after the connection was lost.
+    heard_at: Option<Timestamp>,
+    /// The last entry that it is believed to have applied, and the last one that was sent.
+    applied: u64,
+    sent: u64,
+    sent_round: Option<u64>,
+    sent_record: Option<Generation>,
+    /// Gaps reported for earlier rounds are being filled already.
+    rewound_in: u64,
+    probe: Backoff,
+    probe_at: Timestamp,
+    import: Backoff,
+    import_at: Timestamp,
+    trial: Option<Trial>,
+    rejoin: Backoff,
+    rejoin_at: Timestamp,
+}
+
+impl Peer {
+    /// A replica is taken to be at the head until it says otherwise, so that the first write needs one round trip.
+    pub(super) fn new(now: Timestamp, head: u64) -> Self {
+        Self {
+            confirmed: None,
+            status: None,
+            heard_at: Some(now),
+            applied: head,
+            sent: head,
+            sent_round: None,
+            sent_record: None,
+            rewound_in: 0,
+            probe: PROBE,
+            probe_at: now,
+            import: IMPORT,
+            import_at: now,
+            trial: None,
+            rejoin: REJOIN,
+            rejoin_at: now,
+        }
+    }
+
+    pub(super) fn has(&self, mark: Mark) -> bool {
+        self.confirmed.is_some_and(|confirmed| confirmed.covers(mark))
+    }
+
+    /// Whether it cannot reach the head by replaying.
+    fn needs_import(&self, history: &History) -> bool {
+        self.status.is_some_and(|status| status.state.position().is_none_or(|position| !history.contains(position)))
+    }
+
+    /// Whether it may confirm in time. A blank replica may, because new repositories are small.
+    pub(super) fn is_awaited(&self, history: &History) -> bool {
+        let is_blank = self.status.is_some_and(|status| status.state == State::Blank);
+        self.heard_at.is_some() && (is_blank || !self.needs_import(history))
+    }
+
+    fn is_responsive(&self, now: Timestamp) -> bool {
+        self.heard_at.is_some_and(|heard| now.since(heard) < SILENT_AFTER)
+    }
+
+    pub(super) fn dissent(&self) -> Option<Dissent> {
+        self.status?.dissent
+    }
+
+    /// The index after which the log is needed for this replica.
+    pub(super) fn pin(&self, now: Timestamp) -> Option<u64> {
+        self.is_responsive(now).then_some(self.applied)
+    }
+
+    pub(super) fn exported(&mut self, position: Position) {
+        self.applied = position.index;
+    }
+
+    pub(super) fn disconnected(&mut self) {
+        self.heard_at = None;
+    }
+
+    /// `round`: the primary's current one, which is raised if entries must be sent again.
+    pub(super) fn receive(&mut self, now: Timestamp, history: &History, status: Status, round: &mut u64) {
+        self.heard_at = Some(now);
+        if self.status.is_some_and(|known| known.round.number > status.round.number) {
+            return;
+        }
+        let was_stuck = self.needs_import(history) || self.status.is_some_and(|known| known.is_importing);
+        self.status = Some(status);
+        if status.is_importing {
+            self.import_at = now.after(self.import.next());
+            return;
+        }
+        let Some(position) = status.state.position().filter(|position| history.contains(*position)) else {
+            if status.dissent.is_some() && !was_stuck {
+                // The other replicas may agree with this one, so its data must not be replaced yet.
+                self.import_at = self.import_at.max(now.after(GRACE));
+            }
+            return;
+        };
+        let mark = Mark { index: position.index, round: status.round.number };
+        if !self.has(mark) {
+            (self.probe, self.import) = (PROBE, IMPORT);
+            self.probe_at = self.probe_at.min(now.after(PROBE.next()));
+        }
+        self.confirmed = Some(self.confirmed.map_or(mark, |confirmed| confirmed.max(mark)));
+        self.applied = position.index;
+        if was_stuck || (status.has_gap && status.round.number >= self.rewound_in) {
+            *round += 1;
+            (self.sent, self.rewound_in) = (status.received.min(history.head().index), *round);
+        }
+    }
+
+    /// The next message for it, if one is due.
+    pub(super) fn append<B>(
+        &mut self,
+        step: &mut Step<B>,
+        history: &History,
+        wanted: &Wanted,
+    ) -> Option<Kind<Range<u64>>> {
+        let Wanted { round, record, is_urgent } = *wanted;
+        let (head, after) = (history.head().index, self.sent.max(history.start().index));
+        let can_replay = !self.needs_import(history) && self.status.is_none_or(|status| !status.is_importing);
+        let last = if can_replay { head.min(self.applied + WINDOW).max(after) } else { after };
+        let is_behind = !can_replay || self.applied < head || self.trial.is_some();
+        let is_watched = is_urgent || (is_behind && self.is_responsive(step.now));
+        let has_news = last > after || (is_urgent && self.sent_round < Some(round.number)) || record > self.sent_record;
+        if has_news {
+            self.probe_at = step.now.after(self.probe.next());
+            step.wake_at(self.probe_at);
+        } else if !is_watched || !step.repeats(&mut self.probe_at, || self.probe.pause()) {
+            return None;
+        }
+        (self.sent, self.sent_round, self.sent_record) = (last, Some(round.number), record);
+        Some(Kind::Append { round, after, entries: after + 1..last + 1, record })
+    }
+
+    /// The state that it must replace by a snapshot, if an order for that is due.
+    pub(super) fn import<B>(&mut self, step: &mut Step<B>, history: &History) -> Option<State> {
+        let status = self.status.filter(|status| !status.is_importing)?;
+        let is_wanted = self.needs_import(history) && self.is_responsive(step.now);
+        (is_wanted && step.repeats(&mut self.import_at, || self.import.pause())).then_some(status.state)
+    }
+
+    pub(super) fn asks_to_join(&mut self, now: Timestamp, ticket: u64, head: u64) {
+        if self.heard_at.replace(now).is_none() {
+            (self.probe, self.probe_at) = (PROBE, now);
+        }
+        if self.trial.as_ref().is_none_or(|trial| trial.ticket != ticket) {
+            self.trial = Some(Trial { ticket, index: head, since: now });
+        }
+    }
+
+    /// The ticket with which it joins now: if it keeps up and its pause is over, or if it `is_needed`.
+    pub(super) fn joins(&mut self, now: Timestamp, head: u64, is_needed: bool) -> Option<u64> {
+        let trial = self.trial.as_ref().filter(|trial| self.has(Mark { index: trial.index, round: 0 }))?;
+        let ticket = trial.ticket;
+        let is_admitted = is_needed || (now.since(trial.since) <= GRACE && now >= self.rejoin_at);
+        self.trial = (!is_admitted && trial.index < head).then_some(Trial { ticket, index: head, since: now });
+        is_admitted.then_some(ticket)
+    }
+
+    pub(super) fn dropped(&mut self, now: Timestamp) {
+        if now.since(self.rejoin_at) > STEADY_AFTER {
+            self.rejoin.reset();
+        }
+        self.rejoin_at = now.after(self.rejoin.pause());
+    }
+}

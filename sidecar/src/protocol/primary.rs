@@ -1,0 +1,248 @@
+//! A primary that serves: it executes one write at a time, and replicates its log while the next one runs.
+
+use super::{
+    CallId, Doubt, Effect, Entry, Executed, Kind, Logged, Position, Refusal, Request, RequestKind, Round, Route,
+    SnapshotHeader, State, Status, Write,
+    confirmation::{Confirmation, Held, Members, Peers},
+    io::Step,
+    local::{Local, Task},
+    peer::{Mark, Peer, Wanted},
+};
+use quorate::rules::{ids::Storage, time::Timestamp};
+use std::collections::{BTreeMap, VecDeque};
+
+/// Maximum number of entries that are not confirmed. Further writes wait before they have any effect.
+const BACKLOG_MAX: u64 = 64;
+
+/// The calls that a primary has not begun.
+pub(super) struct Queue<B> {
+    /// Each with the time of its arrival.
+    pub(super) writes: VecDeque<(CallId, Write<B>, Timestamp)>,
+    pub(super) reads: Vec<CallId>,
+    /// They go before writes, which may wait for these very replicas.
+    pub(super) exports: VecDeque<(CallId, Storage)>,
+}
+
+impl<B> Default for Queue<B> {
+    fn default() -> Self {
+        Self { writes: VecDeque::new(), reads: Vec::new(), exports: VecDeque::new() }
+    }
+}
+
+impl<B> Queue<B> {
+    pub(super) fn len(&self) -> usize {
+        self.writes.len() + self.reads.len() + self.exports.len()
+    }
+
+    pub(super) fn forget(&mut self, call: CallId) {
+        self.writes.retain(|(queued, ..)| *queued != call);
+        self.reads.retain(|queued| *queued != call);
+        self.exports.retain(|(queued, _)| *queued != call);
+    }
+
+    pub(super) fn into_calls(self) -> impl Iterator<Item = CallId> {
+        let writes = self.writes.into_iter().map(|(call, ..)| call);
+        writes.chain(self.reads).chain(self.exports.into_iter().map(|(call, _)| call))
+    }
+}
+
+pub(super) struct Primary<B> {
+    pub(super) route: Route,
+    pub(super) confirmation: Confirmation<B>,
+    run: u64,
+    peers: Peers,
+    /// The reads in progress, each with the round that began after its arrival.
+    reads: BTreeMap<CallId, u64>,
+}
+
+impl<B: Clone> Primary<B> {
+    /// Without `members` it logs an empty entry: so every in-sync replica gets a position of this epoch.
+    pub(super) fn new(step: &mut Step<B>, local: &mut Local<B>, route: Route, members: Option<Members>) -> Self {
+        let (run, is_resumed, confirmation) = (local.new_id(), members.is_some(), Confirmation::new(members));
+        let mut primary = Self { route: route.clone(), confirmation, run, peers: Peers::new(), reads: BTreeMap::new() };
+        primary.reroute(step.now, local, route);
+        if let Some((previous, position)) = primary.next(local).filter(|_| !is_resumed) {
+            local.log(step, Entry { previous, position, write: None });
+            primary.confirmation.hold(step.now, Held::Nothing, Mark { index: position.index, round: 0 });
+        }
+        primary
+    }
+
+    /// The head, and the position after it.
+    fn next(&self, local: &Local<B>) -> Option<(Position, Position)> {
+        let head = local.certain()?.head();
+        Some((head, Position { epoch: self.route.claim.epoch, index: head.index + 1, run: self.run }))
+    }
+
+    pub(super) fn reroute(&mut self, now: Timestamp, local: &Local<B>, route: Route) {
+        let head = local.certain().map_or(0, |history| history.head().index);
+        self.peers.retain(|name, _| route.hosts.contains(name) || self.confirmation.needs(name));
+        let members = self.confirmation.members.iter().flat_map(|members| &members.names);
+        for name in route.hosts.iter().chain(members).filter(|name| **name != local.name) {
+            self.peers.entry(name.clone()).or_insert_with(|| Peer::new(now, head));
+        }
+        self.route = route;
+    }
+
+    pub(super) fn peer(&mut self, name: &Storage) -> Option<&mut Peer> {
+        self.peers.get_mut(name)
+    }
+
+    pub(super) fn has_calls(&self) -> bool {
+        !self.reads.is_empty() || self.confirmation.holds_responses()
+    }
+
+    /// The index after which replicas need the log.
+    pub(super) fn pin(&self, now: Timestamp) -> Option<u64> {
+        self.peers.values().filter_map(|peer| peer.pin(now)).min()
+    }
+
+    /// Ends all calls that have begun. A write that the service executes goes on without its call.
+    pub(super) fn end(self, step: &mut Step<B>, local: &mut Local<B>) {
+        let write = if let Some(Task::Write { call, .. }) = &mut local.task { call.take() } else { None };
+        write
+            .into_iter()
+            .chain(self.reads.into_keys())
+            .for_each(|call| step.emit(Effect::Refuse(call, Refusal::Interrupted)));
+        self.confirmation.end(step);
+    }
+
+    pub(super) fn forget(&mut self, call: CallId) {
+        self.reads.remove(&call);
+        self.confirmation.forget(call);
+    }
+
+    /// A read's message may show the write that the service executes now.
+    pub(super) fn seen(&mut self, now: Timestamp, local: &Local<B>, call: CallId) {
+        if let Some((round, (head, next))) = self.reads.get(&call).zip(self.next(local)) {
+            let seen = if matches!(local.task, Some(Task::Write { .. })) { next } else { head };
+            self.confirmation.hold(now, Held::Message(call), Mark { index: seen.index, round: *round });
+        }
+    }
+
+    /// Returns whether the replica has an entry of this epoch that this node lacks.
+    pub(super) fn status(&mut self, step: &mut Step<B>, local: &mut Local<B>, from: &Storage, status: Status) -> bool {
+        let Some((peer, history)) =
+            self.peers.get_mut(from).zip(local.certain()).filter(|_| status.round.run == self.run)
+        else {
+            return false;
+        };
+        peer.receive(step.now, history, status, &mut self.confirmation.round);
+        let is_lost = matches!(status.state, State::At(theirs)
+            if theirs.epoch == self.route.claim.epoch && theirs.index > history.start().index && !history.contains(theirs));
+        if let Some(dissent) = status.dissent.filter(|dissent| history.contains(dissent.position)) {
+            let agreeing = self.peers.values().filter(|peer| peer.dissent() == Some(dissent)).count();
+            if agreeing * 2 > self.peers.len() + 1 {
+                local.doubt(step, Doubt::Outvoted);
+            }
+        }
+        is_lost
+    }
+
+    /// The request table's row for the first write of the queue, which is `call` unless that has ended.
+    pub(super) fn found(
+        &mut self,
+        step: &mut Step<B>,
+        local: &mut Local<B>,
+        queue: &mut Queue<B>,
+        call: CallId,
+        row: Option<B>,
+    ) {
+        let Some((previous, position)) = self.next(local) else { return };
+        let Some((_, write, arrived)) = queue.writes.pop_front_if(|(first, ..)| *first == call) else { return };
+        if let Some(response) = row {
+            let mark = Mark { index: previous.index, round: self.confirmation.start_round() };
+            self.confirmation.hold(step.now, Held::Response(call, response), mark);
+        } else if write.retry.is_none_or(|retry| retry.may_execute(arrived, step.now, local.durable.requests_since)) {
+            let request = write.request.clone();
+            local.execute(step, request, Task::Write { call: Some(call), write, previous, position, began: step.now });
+        } else {
+            step.emit(Effect::Refuse(call, Refusal::OutcomeUnknown));
+        }
+    }
+
+    pub(super) fn advance(&mut self, step: &mut Step<B>, local: &mut Local<B>, queue: &mut Queue<B>) {
+        let Some((head, _)) = self.next(local) else { return };
+        for (name, peer) in &mut self.peers {
+            let is_needed = self.confirmation.is_member(name) || self.confirmation.is_overdue(step.now);
+            if let Some(ticket) = peer.joins(step.now, head.index, is_needed) {
+                self.confirmation.join(name);
+                step.send(name, &self.route.claim, Kind::Joined { ticket, position: head });
+            }
+        }
+        self.confirmation.advance(step, local, &self.route, &mut self.peers);
+        self.begin_calls(step, local, queue, head);
+        self.replicate(step, local);
+    }
+
+    fn begin_calls(&mut self, step: &mut Step<B>, local: &mut Local<B>, queue: &mut Queue<B>, head: Position) {
+        for call in queue.reads.drain(..) {
+            self.reads.insert(call, self.confirmation.start_round());
+            step.emit(Effect::Read(call));
+        }
+        if local.task.is_some() {
+            return;
+        }
+        if let Some((call, replica)) = queue.exports.pop_front() {
+            self.peers.get_mut(&replica).into_iter().for_each(|peer| peer.exported(head));
+            let requests_for = step.now.since(local.durable.requests_since);
+            step.emit(Effect::Export(call, SnapshotHeader { position: head, requests_for }));
+            local.task = Some(Task::Export);
+        } else if let Some((call, write, _)) = queue.writes.front()
+            && self.confirmation.backlog(head.index) < BACKLOG_MAX
+        {
+            step.emit(Effect::FindRequest(write.id));
+            local.task = Some(Task::Find(*call));
+        }
+    }
+
+    fn replicate(&mut self, step: &mut Step<B>, local: &Local<B>) {
+        let (Some(history), claim) = (local.certain(), &self.route.claim) else { return };
+        let round = Round { run: self.run, number: self.confirmation.round };
+        for (name, peer) in &mut self.peers {
+            let wanted =
+                Wanted { round, record: self.confirmation.record(name), is_urgent: self.confirmation.is_waiting() };
+            if let Some(append) = peer.append(step, history, &wanted) {
+                step.send(name, claim, append);
+            }
+            if let Some(replaces) = peer.import(step, history) {
+                let kind = RequestKind::Import { replica: name.clone(), replaces };
+                step.emit(Effect::Ask(Request { claim: claim.clone(), id: self.run, kind }));
+            }
+        }
+    }
+}
+
+/// Logs the outcome of a write. `primary` is `None` if this node has stepped down since the write began.
+pub(super) fn executed<B: Clone>(
+    step: &mut Step<B>,
+    local: &mut Local<B>,
+    primary: Option<&mut Primary<B>>,
+    task: Task<B>,
+    executed: Executed<B>,
+) {
+    let Task::Write { call, write: Write { id, request, .. }, previous, position, began } = task else { return };
+    let refuse = |step: &mut Step<B>, why| {
+        call.into_iter().zip([why]).for_each(|(call, why)| step.emit(Effect::Refuse(call, why)))
+    };
+    let write = match executed {
+        Executed::Applied { response, digest } => Some(Logged { id, request, response, digest: Some(digest) }),
+        Executed::Failed(response) => Some(Logged { id, request, response, digest: None }),
+        Executed::NotSent => {
+            refuse(step, Refusal::ServiceUnavailable);
+            // Reads wait for this position, so it gets an empty entry.
+            None
+        }
+        Executed::Crashed => {
+            local.doubt(step, Doubt::Uncertain);
+            return refuse(step, Refusal::ServiceCrashed);
+        }
+    };
+    let held =
+        call.zip(write.as_ref()).map_or(Held::Nothing, |(call, write)| Held::Response(call, write.response.clone()));
+    local.log(step, Entry { previous, position, write });
+    if let Some(Primary { confirmation, .. }) = primary {
+        confirmation.logged(step.now, position.index, step.now.since(began));
+        confirmation.hold(step.now, held, Mark { index: position.index, round: 0 });
+    }
+}

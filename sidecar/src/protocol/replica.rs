@@ -1,0 +1,289 @@
+//! The state machine of one repository on one node: checks each input against the fence, and passes it to the current role.
+
+use super::{
+    Call, CallId, Claim, Doubt, Effect, Entry, Input, Kind, Message, Output, Refusal, Route, State, Stored,
+    backup::Backup,
+    confirmation::Members,
+    io::Step,
+    local::{Local, Task},
+    primary::{self, Primary, Queue},
+    takeover::Takeover,
+};
+use quorate::rules::{ids::Storage, time::Timestamp};
+use std::{mem, time::Duration};
+
+/// Maximum number of calls that wait for their turn.
+const QUEUE_MAX: usize = 1_024;
+/// The time after its last call at which a primary stops trying to reach its replicas and the database.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
+
+/// One repository on one node.
+pub struct Replica<B> {
+    local: Local<B>,
+    role: Role<B>,
+    queue: Queue<B>,
+    called_at: Timestamp,
+}
+
+enum Role<B> {
+    /// Also a primary that has not been called yet.
+    Backup(Backup),
+    Takeover(Takeover),
+    Primary(Box<Primary<B>>),
+    Suspended(Suspended),
+}
+
+/// All that an idle primary needs in memory to go on without the database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Suspended {
+    members: Box<[Storage]>,
+    copies: usize,
+}
+
+impl<B: Clone> Replica<B> {
+    /// `seed` must be random for each call. `suspended` is the result of [`Replica::suspend`], from this process and this era.
+    #[must_use]
+    pub fn open(name: Storage, stored: Stored, seed: u64, suspended: Option<Suspended>) -> Self {
+        let (local, role) = (Local::open(name, stored, seed), Role::idle(suspended));
+        Self { local, role, queue: Queue::default(), called_at: Timestamp::default() }
+    }
+
+    /// What this replica has.
+    #[must_use]
+    pub fn state(&self) -> State {
+        self.local.state()
+    }
+
+    /// Whether the driver may drop it, provided that the last [`Output::wake`] was `None`.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let is_idle = match &self.role {
+            Role::Backup(backup) => backup.is_idle(),
+            Role::Takeover(_) => false,
+            Role::Primary(primary) => !primary.has_calls() && !primary.confirmation.is_waiting(),
+            Role::Suspended(_) => true,
+        };
+        is_idle && !self.local.is_busy() && self.queue.len() == 0
+    }
+
+    /// What to keep of an idle replica.
+    #[must_use]
+    pub fn suspend(&self) -> Option<Suspended> {
+        match &self.role {
+            Role::Primary(primary) => {
+                let Members { names, copies } = primary.confirmation.members.clone()?;
+                Some(Suspended { members: names.into_iter().collect(), copies })
+            }
+            Role::Suspended(suspended) => Some(suspended.clone()),
+            Role::Backup(_) | Role::Takeover(_) => None,
+        }
+    }
+
+    /// `now` counts from the Unix epoch, because [`Durable::requests_since`](super::Durable::requests_since) outlives the process.
+    pub fn handle(&mut self, now: Timestamp, input: Input<B>) -> Output<B> {
+        let mut step = Step { now, output: Output { effects: Vec::new(), wake: None } };
+        self.accept(&mut step, input);
+        self.advance(&mut step);
+        step.output
+    }
+
+    fn accept(&mut self, step: &mut Step<B>, input: Input<B>) {
+        let (local, now) = (&mut self.local, step.now);
+        match (input, &mut self.role) {
+            (Input::Call(id, call), _) => self.call(step, id, call),
+            (Input::Message(from, message), _) => self.receive(step, from, message),
+            (Input::Fence(claim), _) => _ = self.admits(step, &claim),
+            (Input::Import(claim, replaces), _) => {
+                if self.admits(step, &claim)
+                    && !self.leads(&claim)
+                    && let Role::Backup(backup) = &mut self.role
+                {
+                    backup.import(step, &mut self.local, claim, replaces);
+                }
+            }
+            (Input::Ended(id), role) => {
+                self.queue.forget(id);
+                if let Some(Task::Write { call, .. }) = &mut local.task {
+                    call.take_if(|call| *call == id);
+                }
+                match role {
+                    Role::Backup(backup) => backup.forget(id),
+                    Role::Primary(primary) => primary.forget(id),
+                    Role::Takeover(_) | Role::Suspended(_) => {}
+                }
+            }
+            (Input::Found(row), role) => {
+                if let (Some(Task::Find(call)), Some(primary)) = (local.task.take(), role.primary()) {
+                    primary.found(step, local, &mut self.queue, call, row);
+                }
+            }
+            (Input::Executed(executed), role) => match local.task.take() {
+                Some(Task::Replay(entry)) => local.replayed(step, entry, executed),
+                Some(task) => primary::executed(step, local, role.primary(), task, executed),
+                None => {}
+            },
+            (Input::ExportFixed, _) => local.task = None,
+            (Input::Imported(has_succeeded), _) => local.imported(step, has_succeeded),
+            (Input::Resync, _) => local.doubt(step, Doubt::Diverged),
+            (Input::Trim { expired, excess }, role) => {
+                let pin = role.primary().and_then(|primary| primary.pin(now));
+                local.trim(step, expired.min(pin.unwrap_or(expired)).max(excess));
+            }
+            (Input::Snapshot(ticket, header), Role::Backup(backup)) => backup.snapshot(ticket, header),
+            (Input::Seen(call), Role::Primary(primary)) => primary.seen(now, local, call),
+            (Input::Disconnected(name), Role::Takeover(takeover)) => takeover.disconnected(name),
+            (Input::Disconnected(name), Role::Primary(primary)) => {
+                primary.peer(&name).into_iter().for_each(|peer| peer.disconnected())
+            }
+            (Input::Reply(id, reply), Role::Takeover(takeover)) => takeover.reply(now, id, reply),
+            (Input::Reply(id, reply), Role::Primary(primary)) => {
+                primary.confirmation.reply(step, local, &primary.route, id, reply)
+            }
+            (Input::NewEra, Role::Primary(primary)) => primary.confirmation.new_era(),
+            (Input::NewEra, Role::Suspended(_)) => self.role = Role::idle(None),
+            (
+                Input::Timer
+                | Input::Snapshot(..)
+                | Input::Seen(_)
+                | Input::Disconnected(_)
+                | Input::Reply(..)
+                | Input::NewEra,
+                _,
+            ) => {}
+        }
+    }
+
+    /// Whether this is the latest election. A later one than before ends the role.
+    fn admits(&mut self, step: &mut Step<B>, claim: &Claim) -> bool {
+        if self.local.durable.fence.as_ref().is_none_or(|known| known.epoch < claim.epoch) {
+            self.local.fence(step, claim);
+            self.change_role(step, Role::idle(None));
+            let queued = mem::take(&mut self.queue).into_calls();
+            queued.for_each(|call| step.emit(Effect::Refuse(call, Refusal::Fenced(claim.clone()))));
+        }
+        self.local.durable.fence.as_ref() == Some(claim)
+    }
+
+    fn leads(&self, claim: &Claim) -> bool {
+        claim.primary.as_ref() == Some(&self.local.name)
+    }
+
+    fn change_role(&mut self, step: &mut Step<B>, role: Role<B>) {
+        match mem::replace(&mut self.role, role) {
+            Role::Backup(backup) => backup.end(step),
+            Role::Primary(primary) => primary.end(step, &mut self.local),
+            Role::Takeover(_) | Role::Suspended(_) => {}
+        }
+    }
+
+    /// Takes up the primary's work, or notes the latest hosts.
+    fn lead(&mut self, step: &mut Step<B>, route: Route) {
+        self.called_at = step.now;
+        match &mut self.role {
+            Role::Backup(_) => self.take_over(step, route),
+            Role::Takeover(takeover) => takeover.route = route,
+            Role::Primary(primary) => primary.reroute(step.now, &self.local, route),
+            Role::Suspended(Suspended { members, copies }) => {
+                let members = Members { names: members.iter().cloned().collect(), copies: *copies };
+                self.role = Role::Primary(Box::new(Primary::new(step, &mut self.local, route, Some(members))));
+            }
+        }
+    }
+
+    fn take_over(&mut self, step: &mut Step<B>, route: Route) {
+        let takeover = Takeover::new(route, self.local.new_id());
+        self.change_role(step, Role::Takeover(takeover));
+    }
+
+    fn call(&mut self, step: &mut Step<B>, id: CallId, call: Call<B>) {
+        let (Call::Write(Route { claim, .. }, _)
+        | Call::Read(Route { claim, .. })
+        | Call::CatchUp(Route { claim, .. })
+        | Call::Export(claim, _)) = &call;
+        if !self.admits(step, claim) || self.leads(claim) == matches!(call, Call::CatchUp(_)) {
+            let known = self.local.durable.fence.as_ref().unwrap_or(claim);
+            return step.emit(Effect::Refuse(id, Refusal::Fenced(known.clone())));
+        }
+        match (call, &mut self.role) {
+            (Call::CatchUp(route), Role::Backup(backup)) => backup.catch_up(step, &mut self.local, id, route),
+            (Call::Export(_, replica), Role::Primary(_)) => self.queue.exports.push_back((id, replica)),
+            (Call::Write(route, write), _) if self.queue.len() < QUEUE_MAX => {
+                self.queue.writes.push_back((id, write, step.now));
+                self.lead(step, route);
+            }
+            (Call::Read(route), _) if self.queue.len() < QUEUE_MAX => {
+                self.queue.reads.push(id);
+                self.lead(step, route);
+            }
+            _ => step.emit(Effect::Refuse(id, Refusal::Busy)),
+        }
+    }
+
+    fn receive(&mut self, step: &mut Step<B>, from: Storage, Message { claim, kind }: Message<Vec<Entry<B>>>) {
+        if !self.admits(step, &claim) {
+            let later = self.local.durable.fence.as_ref().filter(|known| known.epoch > claim.epoch);
+            return later.into_iter().for_each(|later| step.send(&from, later, Kind::Superseded));
+        }
+        let leads = self.leads(&claim);
+        match (kind, &mut self.role) {
+            (kind, Role::Backup(backup)) if !leads => backup.receive(step, &mut self.local, &claim, kind),
+            (Kind::Status(status), Role::Takeover(takeover)) => takeover.status(from, status),
+            (Kind::Tail(entries), Role::Takeover(_)) => self.local.receive(entries),
+            (Kind::Status(status), Role::Primary(primary)) => {
+                if primary.status(step, &mut self.local, &from, status) {
+                    self.local.doubt(step, Doubt::Diverged);
+                }
+            }
+            (Kind::Join { ticket, route }, _) => {
+                self.lead(step, route);
+                let peer = self.role.primary().and_then(|primary| primary.peer(&from));
+                if let Some((peer, history)) = peer.zip(self.local.certain()) {
+                    peer.asks_to_join(step.now, ticket, history.head().index);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Does all that the state allows, whatever the input was.
+    fn advance(&mut self, step: &mut Step<B>) {
+        self.local.replay(step);
+        if let Role::Primary(primary) = &self.role
+            && self.local.certain().is_none()
+        {
+            self.take_over(step, primary.route.clone());
+        }
+        if let Role::Takeover(takeover) = &mut self.role
+            && takeover.advance(step, &mut self.local)
+        {
+            let route = takeover.route.clone();
+            self.role = Role::Primary(Box::new(Primary::new(step, &mut self.local, route, None)));
+        }
+        match (&mut self.role, self.local.durable.fence.clone()) {
+            (Role::Primary(primary), _) => primary.advance(step, &mut self.local, &mut self.queue),
+            (Role::Backup(backup), Some(claim)) => backup.advance(step, &mut self.local, &claim),
+            _ => {}
+        }
+        let has_no_call = match &self.role {
+            Role::Takeover(_) => true,
+            Role::Primary(primary) => !primary.has_calls(),
+            Role::Backup(_) | Role::Suspended(_) => false,
+        };
+        let gives_up = step.output.wake.is_some() && step.now.since(self.called_at) > GIVE_UP_AFTER;
+        if gives_up && has_no_call && self.queue.len() == 0 && !self.local.is_busy() && !self.local.durable.is_unsynced
+        {
+            self.role = Role::idle(self.suspend());
+        }
+        self.local.sync(step);
+    }
+}
+
+impl<B> Role<B> {
+    fn idle(suspended: Option<Suspended>) -> Self {
+        suspended.map_or_else(|| Role::Backup(Backup::default()), Role::Suspended)
+    }
+
+    fn primary(&mut self) -> Option<&mut Primary<B>> {
+        if let Role::Primary(primary) = self { Some(primary) } else { None }
+    }
+}

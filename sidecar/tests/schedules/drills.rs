@@ -1,0 +1,204 @@
+//! What holds once the faults have ended. Each history ends with one drill, and each is a test on a new cluster.
+
+use crate::{
+    client::Wish,
+    service::Method,
+    world::{World, ms},
+};
+use quorate_sidecar::protocol::{Input, State, Suspended};
+use std::time::Duration;
+
+const WRITE: Wish = Wish::Write { method: Method::Append, takes: ms(1) };
+const READ: Wish = Wish::Read { messages: 1 };
+
+macro_rules! drills {
+    ($($drill:ident),* $(,)?) => {
+        pub const ALL: &[fn(&mut World)] = &[$($drill),*];
+
+        mod on_a_new_cluster {
+            $(#[test]
+            fn $drill() {
+                let mut world = super::cluster();
+                super::$drill(&mut world);
+                super::recovers(&mut world);
+            })*
+        }
+    };
+}
+
+drills![
+    calls_succeed_while_the_database_is_down_for_five_minutes,
+    writes_are_pipelined,
+    a_long_write_drops_no_replica,
+    a_slow_replica_costs_few_timeouts,
+    a_restart_replays_only_the_missed_writes,
+    a_failover_takes_the_write_that_only_one_replica_has_and_copies_nothing,
+    a_write_runs_to_its_end_without_its_client,
+    an_empty_disk_costs_one_snapshot_while_writes_go_on,
+    a_corrupt_replica_is_repaired,
+    a_corrupt_primary_is_outvoted,
+    a_write_that_crashes_the_service_spares_the_third_node,
+];
+
+fn cluster() -> World {
+    let mut world = World::new(1, 3, false, false);
+    recovers(&mut world);
+    world
+}
+
+impl World {
+    /// How long the call took, if it got a response.
+    fn completes(&mut self, wish: Wish, deadline: Duration) -> Option<Duration> {
+        let call = self.begin(wish, deadline);
+        self.run_until(deadline, |world| world.clients.took.contains_key(&call));
+        self.clients.took.get(&call).copied()
+    }
+
+    /// Twenty writes a second. Returns how long each took.
+    fn writes_for(&mut self, seconds: u32) -> Vec<Duration> {
+        let write = |_| {
+            self.run_for(ms(50));
+            self.begin(WRITE, ms(5_000))
+        };
+        let calls: Vec<u64> = (0..seconds * 20).map(write).collect();
+        self.run_until(ms(5_000), |world| world.clients.are_done());
+        calls.iter().map(|call| *self.clients.took.get(call).expect("a write fails in a drill")).collect()
+    }
+
+    fn is_quiet(&self) -> bool {
+        let first = &self.nodes[0];
+        let is_whole = self.is_deciding() && self.database.rows.in_sync().count() == self.nodes.len();
+        is_whole
+            && self.clients.are_done()
+            && self.nodes.iter().all(|node| node.is_idle() && !node.is_down && node.disk.data == first.disk.data)
+            && matches!(first.state(), State::At(_))
+            && self.nodes.iter().all(|node| node.state() == first.state())
+    }
+
+    /// The primary and two replicas.
+    fn roles(&self) -> [usize; 3] {
+        let primary = self.primary().unwrap();
+        [0, 1, 2].map(|next| (primary + next) % self.nodes.len())
+    }
+
+    fn imports(&self) -> u64 {
+        self.records.counted("imports")
+    }
+}
+
+/// Writes succeed, and then all replicas become in sync, equal and idle.
+pub fn recovers(world: &mut World) {
+    // Until every fault and every delayed message is over.
+    world.run_for(ms(10_000));
+    for _ in 0..2 {
+        assert!((0..3).any(|_| world.completes(WRITE, ms(10_000)).is_some()), "writes do not resume");
+        assert!(world.run_until(ms(120_000), World::is_quiet), "replicas do not become in sync, equal and idle");
+    }
+}
+
+fn calls_succeed_while_the_database_is_down_for_five_minutes(world: &mut World) {
+    world.database.down_until = world.now.after(ms(300_000));
+    for wish in [WRITE, READ, WRITE, READ] {
+        world.run_for(ms(70_000));
+        assert!(world.completes(wish, ms(50)).is_some(), "a call needs the database");
+    }
+    world.database.down_until = world.now;
+}
+
+fn writes_are_pipelined(world: &mut World) {
+    world.network.latency = ms(20);
+    let calls: Vec<u64> = (0..30).map(|_| world.begin(WRITE, ms(5_000))).collect();
+    world.run_for(ms(200));
+    assert!(calls.iter().all(|call| world.clients.took.contains_key(call)), "writes wait for each other's round trips");
+    world.network.latency = ms(0);
+}
+
+fn a_long_write_drops_no_replica(world: &mut World) {
+    let generation = world.database.rows.generation;
+    let long = world.begin(Wish::Write { method: Method::Append, takes: ms(5_000) }, ms(20_000));
+    let behind = [READ, WRITE].map(|wish| world.begin(wish, ms(20_000)));
+    world.run_until(ms(11_000), |world| world.clients.are_done());
+    assert!(behind.iter().chain([&long]).all(|call| world.clients.took.contains_key(call)), "a long write fails");
+    assert!(world.database.rows.generation == generation, "a long write drops a replica");
+}
+
+fn a_slow_replica_costs_few_timeouts(world: &mut World) {
+    let [_, slow, _] = world.roles();
+    world.nodes[slow].slower_by = ms(300);
+    let took = world.writes_for(5);
+    assert!(took[20..].iter().all(|took| *took < ms(20)), "a slow replica delays writes for more than a second");
+    world.nodes[slow].slower_by = ms(0);
+}
+
+fn a_restart_replays_only_the_missed_writes(world: &mut World) {
+    let ([primary, replica, _], imports) = (world.roles(), world.imports());
+    world.kill(replica, true, ms(10_000));
+    assert!(world.writes_for(11).iter().all(|took| *took < ms(100)), "a restart delays a write");
+    world.deliver(primary, Input::Trim { expired: u64::MAX, excess: 0 });
+    let is_back = world.run_until(ms(35_000), |world| world.is_in_sync(replica));
+    assert!(is_back && world.imports() == imports, "a restarted replica does not catch up by replay");
+}
+
+fn a_failover_takes_the_write_that_only_one_replica_has_and_copies_nothing(world: &mut World) {
+    let ([primary, ahead, next], imports) = (world.roles(), world.imports());
+    for other in (0..world.nodes.len()).filter(|other| *other != ahead) {
+        world.network.cut_until[primary][other] = world.now.after(ms(20));
+    }
+    let write = world.begin(WRITE, ms(5_000));
+    world.run_for(ms(15));
+    world.kill(primary, false, ms(500));
+    world.elect(next);
+    let is_done = world.run_until(ms(100), |world| world.clients.took.contains_key(&write));
+    assert!(is_done, "a write takes more than 100 ms after an election");
+    world.run_until(ms(35_000), World::is_quiet);
+    assert!(world.imports() == imports, "a failover costs a snapshot");
+}
+
+fn a_write_runs_to_its_end_without_its_client(world: &mut World) {
+    let write = world.begin(Wish::Write { method: Method::Append, takes: ms(300) }, ms(100));
+    world.run_for(ms(1_000));
+    assert!(
+        world.nodes.iter().all(|node| node.disk.data.values.contains(&write)),
+        "an abandoned write is not replicated"
+    );
+}
+
+fn an_empty_disk_costs_one_snapshot_while_writes_go_on(world: &mut World) {
+    let ([_, replica, _], imports) = (world.roles(), world.imports());
+    world.kill(replica, true, ms(500));
+    (world.nodes[replica].disk, world.nodes[replica].has_lost_data) = (Default::default(), true);
+    assert!(world.writes_for(3).iter().all(|took| *took < ms(250)), "a snapshot delays a write");
+    assert!(
+        world.run_until(ms(35_000), World::is_quiet) && world.imports() == imports + 1,
+        "an empty disk needs more than one snapshot"
+    );
+}
+
+fn is_repaired(world: &mut World, node: usize) {
+    let right = world.nodes[node].disk.data.noise;
+    world.nodes[node].disk.data.noise = world.number();
+    world.completes(WRITE, ms(5_000));
+    recovers(world);
+    assert!(world.nodes[node].disk.data.noise == right, "corrupt data spreads");
+}
+
+fn a_corrupt_replica_is_repaired(world: &mut World) {
+    is_repaired(world, world.roles()[1]);
+}
+
+fn a_corrupt_primary_is_outvoted(world: &mut World) {
+    is_repaired(world, world.roles()[0]);
+}
+
+fn a_write_that_crashes_the_service_spares_the_third_node(world: &mut World) {
+    let crashes = world.records.counted("crashes of the service");
+    world.clients.is_poison_active = true;
+    assert_eq!(world.completes(Wish::Write { method: Method::Poison, takes: ms(1) }, ms(20_000)), None);
+    world.clients.is_poison_active = false;
+    assert!(world.records.counted("crashes of the service") == crashes + 2, "a write crashes a third node");
+}
+
+#[test]
+fn an_idle_primary_keeps_a_few_words_beside_the_names_of_its_members() {
+    assert!(size_of::<Option<Suspended>>() <= 3 * size_of::<usize>());
+}

@@ -1,0 +1,47 @@
+//! Plays the protocol under random schedules, in simulated time. The replicas are the real ones; the rest is a model.
+//!
+//! | file | job |
+//! |---|---|
+//! | `world` | the clock and the network |
+//! | `node`, `service` | a driver with its disk, and a service that appends to a list |
+//! | `database` | supervisors, the copier and their database |
+//! | `client` | clients with their routers |
+//! | `records` | what clients were told, and what must hold always |
+//! | `faults` | what goes wrong in one history |
+//! | `drills` | what must hold in a quiet cluster |
+
+mod client;
+mod database;
+mod drills;
+mod faults;
+mod node;
+mod records;
+mod service;
+mod world;
+
+use std::panic::catch_unwind;
+
+fn variable(name: &str) -> Option<u64> {
+    let value = std::env::var_os(name)?;
+    let number = value.to_str().and_then(|value| value.parse().ok());
+    Some(number.unwrap_or_else(|| panic!("{name} {value:?} is not allowed: it must be a number")))
+}
+
+/// `SEEDS` histories from the seed `FIRST` on. A single one prints its events.
+#[test]
+fn histories_keep_all_promises() {
+    let (first, seeds) = (variable("FIRST").unwrap_or(1), variable("SEEDS").unwrap_or(100));
+    let mut counts = records::Counts::new();
+    for seed in first..first + seeds {
+        let Ok(played) = catch_unwind(|| faults::play(seed, seeds == 1)) else {
+            panic!("broken after {} histories; FIRST={seed} SEEDS=1 shows it", seed - first + 1);
+        };
+        played.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+    }
+    println!("{counts:#?}");
+}
+
+#[test]
+fn a_seed_has_one_history() {
+    assert_eq!(faults::play(7, false), faults::play(7, false));
+}

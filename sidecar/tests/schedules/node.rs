@@ -1,0 +1,381 @@
+//! A machine with a sidecar and its service: carries out the effects of a replica on a simulated disk.
+
+use crate::{
+    client::{Attempt, Ending},
+    service::{Body, Data, Method, Values},
+    world::{ROUTER, SUPERVISOR, World, ms},
+};
+use quorate::rules::time::Timestamp;
+use quorate_sidecar::protocol::{
+    Call, CallId, Durable, Effect, Entry, Executed, History, Input, Position, Refusal, Replica, RequestId,
+    SnapshotHeader, State, Stored, Suspended,
+};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+type Table = BTreeMap<RequestId, Body>;
+
+#[derive(Clone, Default)]
+pub struct Disk {
+    pub data: Data,
+    pub durable: Durable,
+    pub start: Option<Position>,
+    pub entries: VecDeque<Entry<Body>>,
+    has_intent: bool,
+    table: Table,
+    /// How many of the last entries a reboot may lose.
+    unsynced: usize,
+    pub has_rebooted: bool,
+}
+
+/// Who waits for a call.
+pub enum Caller {
+    Writer(Attempt),
+    /// `left`: the messages that it has yet to get.
+    Reader {
+        attempt: Attempt,
+        left: u32,
+        held: VecDeque<Values>,
+    },
+    Copier(Box<dyn FnOnce(&mut World)>),
+    Replica {
+        node: usize,
+        process: u64,
+        ticket: u64,
+    },
+}
+
+/// What a process loses when it ends.
+#[derive(Default)]
+struct Memory {
+    replica: Option<Replica<Body>>,
+    suspended: Option<Suspended>,
+    wake: Option<Timestamp>,
+    calls: BTreeMap<CallId, Caller>,
+    /// By ticket. `None` until the snapshot arrives.
+    snapshots: BTreeMap<u64, Option<(Data, Table)>>,
+    is_executing: bool,
+}
+
+#[derive(Default)]
+pub struct Node {
+    pub disk: Disk,
+    memory: Memory,
+    pub process: u64,
+    pub is_down: bool,
+    pub frozen_until: Timestamp,
+    /// The process dies after so many more effects, and whether the machine does.
+    pub dies_after: Option<(u32, bool)>,
+    pub slower_by: Duration,
+    pub full_until: Timestamp,
+    pub unreachable_until: Timestamp,
+    /// Whether its disk was replaced, and it has not caught up since.
+    pub has_lost_data: bool,
+}
+
+impl Disk {
+    fn stored(&self) -> Stored {
+        let mut history = self.start.map(History::new);
+        history.iter_mut().for_each(|history| self.entries.iter().for_each(|entry| history.push(entry.position)));
+        Stored { durable: self.durable.clone(), history, has_intent: self.has_intent, has_rebooted: self.has_rebooted }
+    }
+}
+
+impl Node {
+    pub fn state(&self) -> State {
+        let stored = || Replica::<Body>::open("g".parse().unwrap(), self.disk.stored(), 0, None).state();
+        self.memory.replica.as_ref().map_or_else(stored, Replica::state)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.memory.wake.is_none() && self.memory.replica.as_ref().is_none_or(Replica::is_idle)
+    }
+}
+
+impl World {
+    /// Happens in this process of the node, once it is not frozen.
+    pub fn in_process(&mut self, node: usize, process: u64, event: impl FnOnce(&mut World) + 'static) {
+        let Node { is_down, frozen_until, process: current, .. } = self.nodes[node];
+        if self.now < frozen_until {
+            self.after(frozen_until.since(self.now), move |world| world.in_process(node, process, event));
+        } else if !is_down && process == current {
+            event(self);
+        }
+    }
+
+    pub fn at_node(&mut self, node: usize, event: impl FnOnce(&mut World) + 'static) {
+        self.in_process(node, self.nodes[node].process, event);
+    }
+
+    pub fn deliver(&mut self, node: usize, input: Input<Body>) {
+        self.at_node(node, move |world| world.handle(node, input));
+    }
+
+    fn later(&mut self, node: usize, pause: Duration, event: impl FnOnce(&mut World) + 'static) {
+        let process = self.nodes[node].process;
+        self.after(pause, move |world| world.in_process(node, process, event));
+    }
+
+    /// The driver ends the call at its deadline.
+    pub fn call(&mut self, node: usize, call: Call<Body>, caller: Caller, deadline: Duration) {
+        self.at_node(node, move |world| {
+            let id = CallId(world.number());
+            world.nodes[node].memory.calls.insert(id, caller);
+            world.later(node, deadline, move |world| world.end_call(node, id));
+            world.handle(node, Input::Call(id, call));
+        });
+    }
+
+    fn end_call(&mut self, node: usize, id: CallId) {
+        if self.nodes[node].memory.calls.remove(&id).is_some() {
+            self.handle(node, Input::Ended(id));
+        }
+    }
+
+    pub fn handle(&mut self, node: usize, input: Input<Body>) {
+        self.log(node, &input);
+        let (seed, evicts) = (self.random.u64(..), self.chance(300));
+        let Node { disk, memory, .. } = &mut self.nodes[node];
+        let open = || Replica::open(self.names[node].clone(), disk.stored(), seed, memory.suspended.take());
+        let output = memory.replica.get_or_insert_with(open).handle(self.now, input);
+        if std::mem::replace(&mut memory.wake, output.wake) != output.wake
+            && let Some(wake) = output.wake
+        {
+            self.later(node, wake.since(self.now), move |world| {
+                if world.nodes[node].memory.wake.take_if(|due| *due == wake).is_some() {
+                    world.handle(node, Input::Timer);
+                }
+            });
+        }
+        for effect in output.effects {
+            self.log((node, "->"), &effect);
+            self.carry_out(node, effect);
+            if let Some((left, with_machine)) = self.nodes[node].dies_after.take() {
+                if left == 0 {
+                    let pause = self.up_to(ms(1_000));
+                    return self.kill(node, with_machine, pause);
+                }
+                self.nodes[node].dies_after = Some((left - 1, with_machine));
+            }
+        }
+        if evicts && self.nodes[node].is_idle() {
+            let memory = &mut self.nodes[node].memory;
+            memory.suspended = memory.replica.take().unwrap().suspend();
+        }
+    }
+
+    fn carry_out(&mut self, node: usize, effect: Effect<Body>) {
+        let Node { disk, memory, process, .. } = &mut self.nodes[node];
+        let process = *process;
+        match effect {
+            Effect::Persist(durable) => (disk.durable, disk.unsynced, disk.has_rebooted) = (durable, 0, false),
+            Effect::LogIntent => disk.has_intent = true,
+            Effect::DropIntent => disk.has_intent = false,
+            Effect::LogEntry(entry) => {
+                disk.table.extend(entry.write.as_ref().map(|write| (write.id, write.response.clone())));
+                disk.entries.push_back(entry);
+                (disk.has_intent, disk.unsynced) = (false, disk.unsynced + 1);
+            }
+            Effect::ResetLog { start, snapshot } => {
+                disk.table =
+                    snapshot.map(|ticket| memory.snapshots.remove(&ticket).flatten().unwrap().1).unwrap_or_default();
+                (disk.start, disk.entries, disk.has_intent, disk.unsynced) = (start, VecDeque::new(), false, 0);
+            }
+            Effect::TrimLog(start) => {
+                disk.entries.retain(|entry| entry.position.index > start.index);
+                (disk.start, disk.unsynced) = (Some(start), disk.unsynced.min(disk.entries.len()));
+            }
+            Effect::FindRequest(id) => {
+                let row = disk.table.get(&id).cloned();
+                self.later(node, Duration::from_micros(50), move |world| world.handle(node, Input::Found(row)));
+            }
+            Effect::Execute(request) => self.execute(node, request),
+            Effect::Read(call) => self.read(node, call, ms(3)),
+            Effect::Release(call) => self.release(node, call),
+            Effect::Respond(call, Body::Response { is_ok, seen }) => {
+                let Some(Caller::Writer(attempt)) = memory.calls.remove(&call) else {
+                    panic!("no write waits for {call:?}")
+                };
+                self.responded(attempt, Some(is_ok), &seen);
+                self.send(node, ROUTER, move |world| world.attempt_ended(attempt, Ending::Responded));
+            }
+            Effect::Respond(_, request) => panic!("{request:?} is no response"),
+            Effect::CaughtUp(call) => {
+                let Some(Caller::Copier(record)) = memory.calls.remove(&call) else {
+                    panic!("no copier waits for {call:?}")
+                };
+                self.send(node, SUPERVISOR, record);
+            }
+            Effect::Refuse(call, why) => {
+                let caller = memory.calls.remove(&call).expect("a refused call is in progress");
+                self.refuse(node, caller, why);
+            }
+            Effect::Export(call, header) => self.export(node, call, header),
+            Effect::FetchSnapshot(ticket, claim) => {
+                memory.snapshots.insert(ticket, None);
+                let (primary, name) = (self.index(claim.primary.as_ref().unwrap()), self.names[node].clone());
+                let caller = Caller::Replica { node, process, ticket };
+                self.send(node, primary, move |world| {
+                    world.call(primary, Call::Export(claim, name), caller, ms(7_000))
+                });
+                self.later(node, ms(7_000), move |world| world.snapshot(node, ticket, None));
+            }
+            Effect::DropSnapshot(ticket) => _ = memory.snapshots.remove(&ticket),
+            Effect::Import(ticket) => self.import(node, ticket),
+            Effect::Send(to, message) => {
+                let first = disk.start.map_or(0, |start| start.index) + 1;
+                let entry = |index: u64| disk.entries[usize::try_from(index - first).unwrap()].clone();
+                let (message, from) = (message.map(|range| range.map(entry).collect()), self.names[node].clone());
+                let to = self.index(&to);
+                self.post(node, to, move |world| match world.nodes[to].is_down {
+                    true => world.disconnect(to, node),
+                    false => world.deliver(to, Input::Message(from, message)),
+                });
+            }
+            Effect::Ask(request) => self.post(node, SUPERVISOR, move |world| world.ask(node, request)),
+        }
+    }
+
+    /// Runs the two halves of the service's work: the change of its data, and later the response.
+    fn work(&mut self, node: usize, takes: Duration, change: impl FnOnce(&mut World) -> Input<Body> + 'static) {
+        let is_executing = std::mem::replace(&mut self.nodes[node].memory.is_executing, true);
+        assert!(!is_executing, "the service has two writes or imports of one repository at a time");
+        let takes = takes + self.nodes[node].slower_by;
+        let first = self.up_to(takes);
+        self.later(node, first, move |world| {
+            let result = change(world);
+            world.check_replicas();
+            world.later(node, takes - first, move |world| {
+                world.nodes[node].memory.is_executing = false;
+                world.handle(node, result);
+            });
+        });
+    }
+
+    fn execute(&mut self, node: usize, request: Body) {
+        let Body::Request { method, value, takes } = request else { panic!("{request:?} is no request") };
+        self.work(node, takes, move |world| {
+            let (clock, crashes) = (world.number(), method == Method::Poison && world.clients.is_poison_active);
+            let Node { disk, full_until, unreachable_until, .. } = &mut world.nodes[node];
+            if world.now < *unreachable_until {
+                return Input::Executed(Executed::NotSent);
+            }
+            world.records.executed(value);
+            if crashes {
+                world.records.count("crashes of the service");
+            }
+            let is_applied = world.now >= *full_until && !(crashes && clock.is_multiple_of(2));
+            let executed = if is_applied { disk.data.execute(method, value, clock) } else { disk.data.error() };
+            Input::Executed(if crashes { Executed::Crashed } else { executed })
+        });
+    }
+
+    fn read(&mut self, node: usize, call: CallId, within: Duration) {
+        let pause = self.up_to(within);
+        self.later(node, pause, move |world| {
+            let Node { disk, memory, .. } = &mut world.nodes[node];
+            let Some(Caller::Reader { left, held, .. }) = memory.calls.get_mut(&call) else { return };
+            held.push_back(disk.data.values.clone());
+            if *left as usize > held.len() {
+                world.read(node, call, ms(200));
+            }
+            world.handle(node, Input::Seen(call));
+        });
+    }
+
+    fn release(&mut self, node: usize, call: CallId) {
+        let Some(Caller::Reader { attempt, left, held }) = self.nodes[node].memory.calls.get_mut(&call) else {
+            panic!("no read waits for {call:?}");
+        };
+        *left -= 1;
+        let (attempt, is_last, seen) = (*attempt, *left == 0, held.pop_front().unwrap());
+        self.responded(attempt, None, &seen);
+        if is_last {
+            self.send(node, ROUTER, move |world| world.attempt_ended(attempt, Ending::Responded));
+            self.later(node, Duration::ZERO, move |world| world.end_call(node, call));
+        }
+    }
+
+    fn refuse(&mut self, node: usize, caller: Caller, why: Refusal) {
+        match caller {
+            Caller::Writer(attempt) | Caller::Reader { attempt, .. } => {
+                self.send(node, ROUTER, move |world| world.attempt_ended(attempt, Ending::Refused(why)));
+            }
+            Caller::Replica { node: to, process, ticket } => {
+                self.send(node, to, move |world| {
+                    world.in_process(to, process, move |world| world.snapshot(to, ticket, None))
+                });
+            }
+            Caller::Copier(_) => self.database.copying_until[node] = self.now,
+        }
+    }
+
+    fn export(&mut self, node: usize, call: CallId, header: SnapshotHeader) {
+        let Node { disk, memory, .. } = &mut self.nodes[node];
+        let Some(Caller::Replica { node: to, process, ticket }) = memory.calls.remove(&call) else {
+            panic!("no replica waits for {call:?}");
+        };
+        let (table, pause) = (disk.table.clone(), self.up_to(ms(30)));
+        self.later(node, pause, move |world| {
+            let snapshot = Some((header, world.nodes[node].disk.data.clone(), table));
+            world.send(node, to, move |world| {
+                world.in_process(to, process, move |world| world.snapshot(to, ticket, snapshot))
+            });
+            world.handle(node, Input::ExportFixed);
+        });
+    }
+
+    fn snapshot(&mut self, node: usize, ticket: u64, snapshot: Option<(SnapshotHeader, Data, Table)>) {
+        let snapshots = &mut self.nodes[node].memory.snapshots;
+        if !matches!(snapshots.get(&ticket), Some(None)) {
+            return;
+        }
+        let header = snapshot.as_ref().map(|(header, ..)| *header);
+        match snapshot {
+            Some((_, data, table)) => _ = snapshots.insert(ticket, Some((data, table))),
+            None => _ = snapshots.remove(&ticket),
+        }
+        self.handle(node, Input::Snapshot(ticket, header));
+    }
+
+    fn import(&mut self, node: usize, ticket: u64) {
+        self.records.count("imports");
+        let longest = ms(if self.chance(200) { 1_000 } else { 20 });
+        let takes = self.up_to(longest);
+        self.work(node, takes, move |world| {
+            let is_heard = !world.chance(world.network.lost);
+            let Node { disk, memory, full_until, unreachable_until, .. } = &mut world.nodes[node];
+            let works = world.now >= (*full_until).max(*unreachable_until);
+            if works {
+                disk.data = memory.snapshots[&ticket].clone().unwrap().0;
+            }
+            Input::Imported(works && is_heard)
+        });
+    }
+
+    fn disconnect(&mut self, dead: usize, from: usize) {
+        let name = self.names[dead].clone();
+        self.send(dead, from, move |world| world.deliver(from, Input::Disconnected(name)));
+    }
+
+    /// Ends the sidecar with its service, and starts them after a pause.
+    pub fn kill(&mut self, node: usize, with_machine: bool, pause: Duration) {
+        self.log(node, ("is killed", with_machine, pause));
+        let lost = self.random.usize(..=self.nodes[node].disk.unsynced);
+        let Node { disk, memory, process, is_down, frozen_until, dies_after, .. } = &mut self.nodes[node];
+        (*process, *is_down, *frozen_until, *dies_after) = (*process + 1, true, Timestamp::default(), None);
+        if with_machine {
+            for entry in disk.entries.split_off(disk.entries.len() - lost) {
+                entry.write.iter().for_each(|write| _ = disk.table.remove(&write.id));
+            }
+            (disk.unsynced, disk.has_rebooted) = (0, true);
+            disk.has_intent &= !disk.durable.is_unsynced;
+        }
+        let (process, calls) = (*process, std::mem::take(memory).calls);
+        calls.into_values().for_each(|caller| self.refuse(node, caller, Refusal::Interrupted));
+        (0..self.nodes.len()).filter(|other| *other != node).for_each(|other| self.disconnect(node, other));
+        self.after(pause, move |world| world.nodes[node].is_down &= world.nodes[node].process != process);
+    }
+}
