@@ -15,7 +15,8 @@ use std::{
 const USAGE: &str = "usage: cargo run -p xtask -- codegen [--check]
        cargo run -p xtask -- public-api [--check | NAME]     lists it; NAME: keeps the list of a release
        cargo run -p xtask -- guards [NAME...]     all, or those whose names begin so
-       cargo run -p xtask -- simulation [NAME...]     finds known defects by simulation";
+       cargo run -p xtask -- simulation [NAME...]     finds known defects by simulation
+       cargo run -p xtask -- sidecar-defects [NAME...]     the same for the sidecar's protocol";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -26,7 +27,8 @@ fn main() -> ExitCode {
         ["public-api", "--check"] => public_api::run("current", true),
         ["public-api", name] => public_api::run(name, false),
         ["guards", names @ ..] => guards::run(names),
-        ["simulation", names @ ..] => simulation::run(names),
+        ["simulation", names @ ..] => simulation::run(simulation::Search::Clusters, names),
+        ["sidecar-defects", names @ ..] => simulation::run(simulation::Search::Sidecar, names),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);

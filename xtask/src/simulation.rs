@@ -1,15 +1,63 @@
-//! `cargo run -p xtask -- simulation` checks that the simulation finds known defects, and counts the histories that it needs.
+//! `cargo run -p xtask -- simulation` and `sidecar-defects` check that a search finds known defects, and count the histories that it needs.
 //!
-//! The defects are in `simulation/defects.toml`. All of them are built into one program, in the copy of the workspace
+//! All defects of a search are built into one program, in the copy of the workspace
 //! that `guards` uses, because a build for each would take hours.
 
 use crate::guards::{Change, Copy};
 use serde::Deserialize;
-use std::{error::Error, fs, path::Path, process::Command};
+use std::{
+    error::Error,
+    fs,
+    path::Path,
+    process::{Command, Output},
+};
 
-const DEFECTS: &str = "simulation/defects.toml";
 /// Maximum number of histories for one defect.
 const SEEDS: &str = "10000";
+
+/// What plays the histories.
+#[derive(Clone, Copy)]
+pub enum Search {
+    /// The simulation of whole clusters.
+    Clusters,
+    /// The schedules of the sidecar's protocol.
+    Sidecar,
+}
+
+impl Search {
+    fn defects(self, root: &Path) -> Result<Vec<Defect>, Box<dyn Error>> {
+        let file = match self {
+            Search::Clusters => "simulation/defects.toml",
+            Search::Sidecar => "sidecar/defects.toml",
+        };
+        Ok(toml::from_str::<Defects>(&fs::read_to_string(root.join(file))?)?.defect)
+    }
+
+    fn cargo(self, copy: &Copy, only_build: bool) -> Command {
+        let arguments: &[&str] = match (self, only_build) {
+            (Search::Clusters, true) => &["build", "--release", "-p", "quorate-simulation"],
+            (Search::Clusters, false) => &["run", "--release", "-p", "quorate-simulation", "--", "--find", SEEDS],
+            (Search::Sidecar, true) => &["test", "--release", "-p", "quorate-sidecar", "--test=schedules", "--no-run"],
+            (Search::Sidecar, false) => {
+                &["test", "--release", "-p", "quorate-sidecar", "--test=schedules", "histories"]
+            }
+        };
+        let mut cargo = Command::new("cargo");
+        cargo.current_dir(&copy.tree).env("CARGO_TARGET_DIR", &copy.target).env("SEEDS", SEEDS).args(arguments);
+        cargo
+    }
+
+    /// The number of histories and the broken promise, as two cells of a table.
+    fn finding(self, output: &Output) -> Option<String> {
+        let said = String::from_utf8_lossy(&output.stdout);
+        match self {
+            Search::Clusters => output.status.success().then(|| said.trim().to_owned()),
+            Search::Sidecar => {
+                said.lines().find_map(|line| line.strip_prefix("history ")).map(|found| found.replacen(": ", " | ", 1))
+            }
+        }
+    }
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -40,21 +88,14 @@ impl Defect {
     }
 }
 
-fn read(root: &Path) -> Result<Vec<Defect>, Box<dyn Error>> {
-    Ok(toml::from_str::<Defects>(&fs::read_to_string(root.join(DEFECTS))?)?.defect)
-}
-
 /// Searches for the defects whose names begin with one of `names`, or for all. Returns whether each was found.
-pub fn run(names: &[&str]) -> Result<bool, Box<dyn Error>> {
+pub fn run(search: Search, names: &[&str]) -> Result<bool, Box<dyn Error>> {
     let root = crate::root()?;
-    let (copy, defects) = (Copy::of(&root)?, read(&root)?);
+    let (copy, defects) = (Copy::of(&root)?, search.defects(&root)?);
     for change in defects.iter().flat_map(Defect::changes) {
         fs::write(copy.tree.join(&change.file), change.apply(&copy.tree)?)?;
     }
-    let cargo = ["build", "--release", "-p", "quorate-simulation"];
-    let built =
-        Command::new("cargo").current_dir(&copy.tree).env("CARGO_TARGET_DIR", &copy.target).args(cargo).status()?;
-    if !built.success() {
+    if !search.cargo(&copy, true).status()?.success() {
         return Err("the program with all defects cannot be built".into());
     }
     let mut all_found = true;
@@ -62,10 +103,9 @@ pub fn run(names: &[&str]) -> Result<bool, Box<dyn Error>> {
     for defect in
         defects.iter().filter(|defect| names.is_empty() || names.iter().any(|name| defect.name.starts_with(name)))
     {
-        let mut program = Command::new(copy.target.join("release/simulation"));
-        let found = program.args(["--find", SEEDS]).env("QUORATE_DEFECT", &defect.name).output()?;
-        all_found &= found.status.success();
-        println!("| {} | {} |", defect.what, String::from_utf8_lossy(&found.stdout).trim());
+        let found = search.finding(&search.cargo(&copy, false).env("QUORATE_DEFECT", &defect.name).output()?);
+        all_found &= found.is_some();
+        println!("| {} | {} |", defect.what, found.as_deref().unwrap_or("not found |"));
     }
     Ok(all_found)
 }
@@ -77,9 +117,9 @@ mod tests {
     #[test]
     fn every_defect_can_be_applied() {
         let root = crate::root().unwrap();
-        let defects = read(&root).unwrap();
+        let defects = [Search::Clusters, Search::Sidecar].map(|search| search.defects(&root).unwrap());
         let problems: Vec<_> =
-            defects.iter().flat_map(Defect::changes).filter_map(|change| change.apply(&root).err()).collect();
-        assert!(problems.is_empty() && defects.len() >= 20, "{problems:#?}");
+            defects.iter().flatten().flat_map(Defect::changes).filter_map(|change| change.apply(&root).err()).collect();
+        assert!(problems.is_empty() && defects.iter().all(|of_one| of_one.len() >= 20), "{problems:#?}");
     }
 }

@@ -35,6 +35,7 @@ drills![
     a_failover_takes_the_write_that_only_one_replica_has_and_copies_nothing,
     a_write_runs_to_its_end_without_its_client,
     an_empty_disk_costs_one_snapshot_while_writes_go_on,
+    a_disk_that_is_full_for_a_moment_costs_no_snapshot,
     a_corrupt_replica_is_repaired,
     a_corrupt_primary_is_outvoted,
     a_write_that_crashes_the_service_spares_the_third_node,
@@ -127,14 +128,19 @@ fn a_slow_replica_costs_few_timeouts(world: &mut World) {
     world.nodes[slow].slower_by = ms(300);
     let took = world.writes_for(5);
     assert!(took[20..].iter().all(|took| *took < ms(20)), "a slow replica delays writes for more than a second");
+    // With a write a second it catches up between them.
+    let sparse = (0..20).filter(|_| {
+        world.run_for(ms(1_000));
+        world.completes(WRITE, ms(5_000)).is_none_or(|took| took > ms(20))
+    });
+    assert!(sparse.count() <= 6, "a slow replica flaps");
     world.nodes[slow].slower_by = ms(0);
 }
 
 fn a_restart_replays_only_the_missed_writes(world: &mut World) {
-    let ([primary, replica, _], imports) = (world.roles(), world.imports());
+    let ([_, replica, _], imports) = (world.roles(), world.imports());
     world.kill(replica, true, ms(10_000));
     assert!(world.writes_for(11).iter().all(|took| *took < ms(100)), "a restart delays a write");
-    world.deliver(primary, Input::Trim { expired: u64::MAX, excess: 0 });
     let is_back = world.run_until(ms(35_000), |world| world.is_in_sync(replica));
     assert!(is_back && world.imports() == imports, "a restarted replica does not catch up by replay");
 }
@@ -171,6 +177,18 @@ fn an_empty_disk_costs_one_snapshot_while_writes_go_on(world: &mut World) {
     assert!(
         world.run_until(ms(35_000), World::is_quiet) && world.imports() == imports + 1,
         "an empty disk needs more than one snapshot"
+    );
+}
+
+fn a_disk_that_is_full_for_a_moment_costs_no_snapshot(world: &mut World) {
+    let ([primary, replica, _], imports) = (world.roles(), world.imports());
+    world.nodes[replica].full_until = world.now.after(ms(2_000));
+    assert!(world.writes_for(1).iter().all(|took| *took < ms(250)), "a full disk delays writes");
+    world.deliver(primary, Input::Trim { expired: u64::MAX, excess: 0 });
+    world.writes_for(14);
+    assert!(
+        world.run_until(ms(35_000), World::is_quiet) && world.imports() == imports,
+        "a failed write costs a snapshot"
     );
 }
 

@@ -33,9 +33,10 @@ fn histories_keep_all_promises() {
     let (first, seeds) = (variable("FIRST").unwrap_or(1), variable("SEEDS").unwrap_or(100));
     let mut counts = records::Counts::new();
     for seed in first..first + seeds {
-        let Ok(played) = catch_unwind(|| faults::play(seed, seeds == 1)) else {
-            panic!("broken after {} histories; FIRST={seed} SEEDS=1 shows it", seed - first + 1);
-        };
+        let played = catch_unwind(|| faults::play(seed, seeds == 1)).unwrap_or_else(|panic| {
+            let promise = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+            panic!("history {seed}: {}\nFIRST={seed} SEEDS=1 shows its events", promise.unwrap_or_default());
+        });
         played.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }
     println!("{counts:#?}");
