@@ -181,6 +181,7 @@ const CRATES: &[(&str, &[&str])] = &[
 /// In the other packages: files below a path, and what they may not name.
 const FORBIDDEN: &[(&str, &[&str])] = &[
     ("router/src/decision.rs", &["tokio", "tracing", "quorate::Supervisor", "std::time::Instant", "std::sync"]),
+    ("sidecar/src/protocol/", IMPURE),
     ("server/src/cli/", &["crate::commands", "crate::daemon", "crate::dev"]),
     ("server/src/daemon/", &["crate::commands", "crate::dev"]),
     ("server/src/dev/", &["crate::commands", "crate::daemon"]),

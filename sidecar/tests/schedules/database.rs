@@ -10,7 +10,7 @@ use quorate::rules::{
     quorum::{ReplicaSet, WriteQuorum},
     time::Timestamp,
 };
-use quorate_sidecar::protocol::{Call, Claim, Durable, Input, Reply, Request, RequestKind, Route};
+use quorate_sidecar::protocol::{Call, Claim, Durable, Input, Reply, Request, RequestKind, Route, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The repository's rows.
@@ -28,12 +28,16 @@ pub struct Database {
     pub backups: Vec<Rows>,
     /// All that routers have ever read.
     pub routes: Vec<Route>,
+    /// All orders to import.
+    pub orders: Vec<(usize, Claim, State)>,
     pub down_until: Timestamp,
     pub copying_until: [Timestamp; 5],
     /// After a restore: what the nodes have reported so far. Nothing is decided until all have.
     pub reports: Option<BTreeMap<usize, Durable>>,
     /// After a removal: the replica that must be fenced before it returns.
     pub removing: Option<usize>,
+    /// The next acknowledgement is forgotten while its reply is on the way.
+    pub forgets_next: bool,
     restores: i64,
     epochs: i64,
 }
@@ -215,7 +219,7 @@ impl World {
 
     /// A primary's request over its control stream.
     pub fn ask(&mut self, node: usize, Request { claim, id, kind }: Request) {
-        let reply = |world: &mut World, reply| {
+        let reply = move |world: &mut World, reply| {
             world.post(SUPERVISOR, node, move |world| world.deliver(node, Input::Reply(id, reply)))
         };
         if !self.is_deciding() || !self.is_in_sync(node) && claim == self.claim() {
@@ -238,7 +242,12 @@ impl World {
                 rows.replicas.extend(stay.iter().map(|node| (*node, rows.generation)));
                 let (generation, in_sync) = (Generation(rows.generation), self.named(stay.into_iter()));
                 self.committed();
-                reply(self, Reply::Acknowledged { generation, in_sync, copies });
+                let mut pause = ms(0);
+                if std::mem::take(&mut self.database.forgets_next) {
+                    pause = self.up_to(ms(500));
+                    self.restore();
+                }
+                self.after(pause, move |world| reply(world, Reply::Acknowledged { generation, in_sync, copies }));
             }
             RequestKind::InSync => reply(self, Reply::InSync(self.named(self.database.rows.in_sync()))),
             RequestKind::HandOver(to) => {
@@ -247,6 +256,7 @@ impl World {
             }
             RequestKind::Import { replica, replaces } => {
                 let replica = self.index(&replica);
+                self.database.orders.push((replica, claim.clone(), replaces));
                 self.post(SUPERVISOR, replica, move |world| world.deliver(replica, Input::Import(claim, replaces)));
             }
             RequestKind::Lost => {

@@ -5,7 +5,7 @@ use crate::{
     service::Method,
     world::{World, ms},
 };
-use quorate_sidecar::protocol::{Input, State, Suspended};
+use quorate_sidecar::protocol::{Input, State, Suspended, TRANSIT_MAX};
 use std::time::Duration;
 
 const WRITE: Wish = Wish::Write { method: Method::Append, takes: ms(1) };
@@ -36,6 +36,7 @@ drills![
     a_write_runs_to_its_end_without_its_client,
     an_empty_disk_costs_one_snapshot_while_writes_go_on,
     a_disk_that_is_full_for_a_moment_costs_no_snapshot,
+    uncertain_replicas_wait_for_a_certain_one,
     a_corrupt_replica_is_repaired,
     a_corrupt_primary_is_outvoted,
     a_write_that_crashes_the_service_spares_the_third_node,
@@ -156,6 +157,7 @@ fn a_failover_takes_the_write_that_only_one_replica_has_and_copies_nothing(world
     world.elect(next);
     let is_done = world.run_until(ms(100), |world| world.clients.took.contains_key(&write));
     assert!(is_done, "a write takes more than 100 ms after an election");
+    assert!(world.primary() == Some(next), "a failover needs a second election");
     world.run_until(ms(35_000), World::is_quiet);
     assert!(world.imports() == imports, "a failover costs a snapshot");
 }
@@ -192,6 +194,17 @@ fn a_disk_that_is_full_for_a_moment_costs_no_snapshot(world: &mut World) {
     );
 }
 
+fn uncertain_replicas_wait_for_a_certain_one(world: &mut World) {
+    let [_, certain, _] = world.roles();
+    world.run_for(TRANSIT_MAX);
+    world.completes(WRITE, ms(100)).expect("a write fails in a drill");
+    for node in 0..world.nodes.len() {
+        world.kill(node, node != certain, ms(if node == certain { 3_000 } else { 1 }));
+    }
+    world.completes(WRITE, ms(20_000)).expect("a write fails in a drill");
+    assert!(world.primary() == Some(certain), "a new history passes over a certain replica");
+}
+
 fn is_repaired(world: &mut World, node: usize) {
     let right = world.nodes[node].disk.data.noise;
     world.nodes[node].disk.data.noise = world.number();
@@ -209,6 +222,8 @@ fn a_corrupt_primary_is_outvoted(world: &mut World) {
 }
 
 fn a_write_that_crashes_the_service_spares_the_third_node(world: &mut World) {
+    // Right after a new history no retry is executed.
+    world.run_for(TRANSIT_MAX);
     let crashes = world.records.counted("crashes of the service");
     world.clients.is_poison_active = true;
     assert_eq!(world.completes(Wish::Write { method: Method::Poison, takes: ms(1) }, ms(20_000)), None);

@@ -30,12 +30,15 @@ enum Fault {
     Trim,
     Outage,
     Restore,
+    RestoreDuringAcknowledgement,
+    UnseenReign,
+    LateOrder,
     Removal,
     ReplacedDisk,
 }
 
 /// Those that stand here twice are more likely.
-const FAULTS: [Fault; 24] = {
+const FAULTS: [Fault; 27] = {
     use Fault::*;
     [
         Election,
@@ -60,6 +63,9 @@ const FAULTS: [Fault; 24] = {
         Trim,
         Outage,
         Restore,
+        RestoreDuringAcknowledgement,
+        UnseenReign,
+        LateOrder,
         Removal,
         ReplacedDisk,
     ]
@@ -125,7 +131,7 @@ impl World {
 
     fn heal(&mut self) {
         self.set_rates([0; 5]);
-        self.clients.is_poison_active = false;
+        (self.clients.is_poison_active, self.database.forgets_next) = (false, false);
         self.network.cut_until = Default::default();
         self.nodes.iter_mut().for_each(|node| node.dies_after = None);
     }
@@ -170,6 +176,24 @@ impl World {
             Fault::Trim => self.trim(node),
             Fault::Outage => self.database.down_until = until,
             Fault::Restore if self.primary().is_some() => self.restore(),
+            Fault::RestoreDuringAcknowledgement => {
+                self.database.forgets_next = true;
+                self.network.cut_until[node][any] = until;
+            }
+            // The primary is replaced and elected again, and hears nothing of the time between.
+            Fault::UnseenReign => {
+                (0..self.nodes.len()).for_each(|other| self.network.cut_until[other][node] = until);
+                self.elect(any);
+                self.after(lasts, move |world| world.elect(node));
+            }
+            // An earlier order to import arrives while its source is cut off from the next primary.
+            Fault::LateOrder => {
+                let Some((replica, claim, replaces)) = self.database.orders.last().cloned() else { return };
+                let source = self.index(claim.primary.as_ref().unwrap());
+                (0..ROUTER).for_each(|other| self.network.cut_until[other][source] = until);
+                self.elect(any);
+                self.after(lasts, move |world| world.deliver(replica, Input::Import(claim, replaces)));
+            }
             Fault::Removal if self.is_deciding() => self.remove(),
             Fault::ReplacedDisk if self.nodes.len() > 1 => self.replace_disk(node, disks),
             Fault::Freeze | Fault::Restore | Fault::Removal | Fault::ReplacedDisk => {}

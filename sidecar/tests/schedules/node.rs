@@ -170,7 +170,14 @@ impl World {
         let Node { disk, memory, process, .. } = &mut self.nodes[node];
         let process = *process;
         match effect {
-            Effect::Persist(durable) => (disk.durable, disk.unsynced, disk.has_rebooted) = (durable, 0, false),
+            Effect::Persist(durable) => {
+                // The data of a removed or renamed repository may have left the path.
+                let lifetimes = disk.durable.fence.as_ref().zip(durable.fence.as_ref());
+                if lifetimes.is_some_and(|(old, new)| old.lifetime != new.lifetime) && self.random.bool() {
+                    disk.data = Data::default();
+                }
+                (disk.durable, disk.unsynced, disk.has_rebooted) = (durable, 0, false);
+            }
             Effect::LogIntent => disk.has_intent = true,
             Effect::DropIntent => disk.has_intent = false,
             Effect::LogEntry(entry) => {

@@ -10,7 +10,7 @@ use std::{
 
 pub type Values = Rc<[u64]>;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Data {
     pub values: Values,
     /// Stands for the rest of the data, which corruption and a handler's own clock change.
@@ -44,7 +44,8 @@ impl Data {
             self.noise = clock;
         }
         let mut digest = DefaultHasher::new();
-        self.hash(&mut digest);
+        // A real response shows little of the data, so the comparison of responses must not hide a wrong list.
+        (value, self.noise).hash(&mut digest);
         Executed::Applied {
             response: Body::Response { is_ok: true, seen: self.values.clone() },
             digest: digest.finish(),
