@@ -4,13 +4,7 @@
 use quorate_server::Access as _;
 use quorate_server::Api as _;
 use quorate_server::Caller as _;
-use quorate_server::FieldPath as _;
-use quorate_server::LocalRouter as _;
 use quorate_server::Role as _;
-use quorate_server::Router as _;
-use quorate_server::RouterOptions as _;
-use quorate_server::RouterPort as _;
-use quorate_server::RouterStatus as _;
 use quorate_server::access::Access as _;
 use quorate_server::access::Caller as _;
 use quorate_server::access::Role as _;
@@ -101,21 +95,11 @@ fn functions() {
     { fn call<C: Clone + Send + Sync + 'static>(a0: quorate::Supervisor<C>) -> std::io::Result<quorate_server::Api<C>> { <quorate_server::Api<C>>::new(a0) } }
     { fn call<C: Clone + Send + Sync + 'static>(a0: quorate_server::Api<C>, a1: quorate_server::Access) -> quorate_server::Api<C> { <quorate_server::Api<C>>::with_access(a0, a1) } }
     { fn call<C: Clone + Send + Sync + 'static>(a0: quorate_server::Api<C>, a1: std::sync::Arc<quorate::telemetry::prometheus::Registry>) -> quorate_server::Api<C> { <quorate_server::Api<C>>::with_metrics(a0, a1) } }
-    { fn call<C: Clone + Send + Sync + 'static>(a0: quorate_server::Api<C>, a1: &quorate_server::Router) -> quorate_server::Api<C> { <quorate_server::Api<C>>::with_router(a0, a1) } }
+    { fn call<C: Clone + Send + Sync + 'static>(a0: quorate_server::Api<C>, a1: &quorate_router::Router) -> quorate_server::Api<C> { <quorate_server::Api<C>>::with_router(a0, a1) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate_server::Api<C>, a1: &str) -> actix_web::Scope { <quorate_server::Api<C>>::scope(a0, a1) } }
     { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate_server::Api<C>) -> actix_web::Scope { <quorate_server::Api<C>>::probes(a0) } }
-    { fn call(a0: quorate::Supervisor, a1: quorate_server::RouterOptions) -> std::io::Result<quorate_server::LocalRouter> { <quorate_server::LocalRouter>::new(a0, a1) } }
-    { async fn call<'own>(a0: &'own quorate_server::LocalRouter, a1: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + std::marker::Unpin + 'static) { <quorate_server::LocalRouter>::serve(a0, a1).await } }
-    { fn call<'own>(a0: &'own quorate_server::LocalRouter) -> quorate_server::RouterStatus { <quorate_server::LocalRouter>::status(a0) } }
     let _ = <quorate_server::Role>::ALL;
     { fn call(a0: quorate_server::Role) -> &'static str { <quorate_server::Role>::as_str(a0) } }
-    { fn call(a0: quorate::Supervisor, a1: quorate_server::RouterPort) -> std::io::Result<quorate_server::Router> { <quorate_server::Router>::start(a0, a1) } }
-    { fn call<'own>(a0: &'own quorate_server::Router) -> std::net::SocketAddr { <quorate_server::Router>::address(a0) } }
-    { fn call<'own>(a0: &'own quorate_server::Router) -> quorate_server::RouterStatus { <quorate_server::Router>::status(a0) } }
-    { async fn call(a0: quorate_server::Router) { <quorate_server::Router>::stop(a0).await } }
-    { fn call(a0: quorate_server::RouterOptions) -> Result<quorate_server::RouterPort, String> { <quorate_server::RouterOptions>::open(a0) } }
-    { fn call<'own>(a0: &'own quorate_server::RouterOptions) -> Vec<(&'static str, String)> { <quorate_server::RouterOptions>::problems(a0) } }
-    { fn call<'own>(a0: &'own quorate_server::RouterPort) -> Option<std::net::SocketAddr> { <quorate_server::RouterPort>::address(a0) } }
     { fn call() -> quorate_server::Access { quorate_server::access::read_only() } }
     { async fn call(a0: &quorate::config::Config) -> Result<quorate_server::model::Answer<quorate_server::model::Overview>, quorate::error::Error> { quorate_server::direct::read(a0).await } }
     { async fn call(a0: &quorate::config::Config) -> Result<quorate_server::model::Answer<quorate_server::model::FullOverview>, quorate::error::Error> { quorate_server::direct::read_all(a0).await } }
@@ -147,8 +131,6 @@ fn functions() {
 fn fields_and_variants() {
     { fn take(it: &mut quorate_server::Caller) { match it { quorate_server::Caller { name: f0, role: f1 } => { let _: (&mut String, &mut quorate_server::Role) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::Role) { match it { quorate_server::Role::Viewer {  } => { let _: () = (); } quorate_server::Role::Application {  } => { let _: () = (); } quorate_server::Role::Operator {  } => { let _: () = (); } quorate_server::Role::Admin {  } => { let _: () = (); } } } }
-    { fn take(it: &mut quorate_server::RouterOptions) { match it { quorate_server::RouterOptions { listen: f0, tls_certificate: f1, tls_key: f2, tls_client_ca: f3, plaintext: f4, path_key: f5, field: f6, create: f7, reads: f8, writes: f9, repeatable: f10, copies: f11, hold: f12, stale_reads: f13, replace_failing_primary: f14, threads: f15, .. } => { let _: (&mut std::net::SocketAddr, &mut Option<std::path::PathBuf>, &mut Option<std::path::PathBuf>, &mut Option<std::path::PathBuf>, &mut bool, &mut String, &mut Option<quorate_server::FieldPath>, &mut bool, &mut Vec<String>, &mut Vec<String>, &mut Vec<String>, &mut Option<u32>, &mut std::time::Duration, &mut bool, &mut bool, &mut Option<usize>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11, f12, f13, f14, f15); } } } }
-    { fn take(it: &mut quorate_server::RouterStatus) { match it { quorate_server::RouterStatus { waiting: f0, longest_ms: f1, repositories: f2, .. } => { let _: (&mut usize, &mut u64, &mut Vec<String>) = (f0, f1, f2); } } } }
     let _: &str = quorate_server::access::SUDO_USER_HEADER;
     let _: &str = quorate_server::access::TOKEN_HEADER;
     { fn take(it: &mut quorate_server::model::Acknowledged) { match it { quorate_server::model::Acknowledged { generation: f0 } => { let _: (&mut i64,) = (f0,); } } } }
@@ -171,7 +153,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::FullImport) { match it { quorate_server::model::FullImport { virtual_storage: f0, repositories: f1, reason: f2, .. } => { let _: (&mut Option<String>, &mut Vec<quorate_server::model::FullNewRepository>, &mut Option<String>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::FullNewRepository) { match it { quorate_server::model::FullNewRepository { path: f0, replicas: f1, primary: f2, replica_path: f3, .. } => { let _: (&mut String, &mut Vec<String>, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::FullNode) { match it { quorate_server::model::FullNode { node: f0, zone: f1, .. } => { let _: (&mut quorate_server::model::Node, &mut Option<String>) = (f0, f1); } } } }
-    { fn take(it: &mut quorate_server::model::FullOverview) { match it { quorate_server::model::FullOverview { overview: f0, completeness: f1, outdated_database_servers: f2, vacuum_blocker: f3, router: f4, cluster: f5, zones: f6, availability: f7, write_quorum: f8, .. } => { let _: (&mut quorate_server::model::Overview, &mut quorate_server::model::Completeness, &mut Vec<String>, &mut Option<String>, &mut Option<quorate_server::RouterStatus>, &mut Option<String>, &mut Vec<quorate_server::model::NodeZone>, &mut Option<quorate_server::model::AvailabilityCounts>, &mut Option<quorate_server::model::AssumedQuorum>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8); } } } }
+    { fn take(it: &mut quorate_server::model::FullOverview) { match it { quorate_server::model::FullOverview { overview: f0, completeness: f1, outdated_database_servers: f2, vacuum_blocker: f3, router: f4, cluster: f5, zones: f6, availability: f7, write_quorum: f8, .. } => { let _: (&mut quorate_server::model::Overview, &mut quorate_server::model::Completeness, &mut Vec<String>, &mut Option<String>, &mut Option<quorate_router::RouterStatus>, &mut Option<String>, &mut Vec<quorate_server::model::NodeZone>, &mut Option<quorate_server::model::AvailabilityCounts>, &mut Option<quorate_server::model::AssumedQuorum>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8); } } } }
     { fn take<Position>(it: &mut quorate_server::model::FullPage<Position>) { match it { quorate_server::model::FullPage { repositories: f0, next: f1, .. } => { let _: (&mut Vec<quorate_server::model::FullRepository>, &mut Option<Position>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::FullRepository) { match it { quorate_server::model::FullRepository { repository: f0, availability: f1, .. } => { let _: (&mut quorate_server::model::Repository, &mut Option<quorate_server::model::Availability>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::FullStatus) { match it { quorate_server::model::FullStatus { status: f0, cluster: f1, availability: f2, write_quorum: f3, .. } => { let _: (&mut quorate_server::model::Status, &mut Option<String>, &mut Option<quorate_server::model::AvailabilityCounts>, &mut Option<quorate_server::model::AssumedQuorum>) = (f0, f1, f2, f3); } } } }
@@ -222,13 +204,7 @@ fn fields_and_variants() {
 
 fn implemented_traits() {
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate_server::Caller>(); }
-    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + std::fmt::Debug + std::str::FromStr>() {} is::<quorate_server::FieldPath>(); }
-    { fn is<T: Clone + Send + Sync>() {} is::<quorate_server::LocalRouter>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::fmt::Display + std::str::FromStr>() {} is::<quorate_server::Role>(); }
-    { fn is<T: Send + Sync>() {} is::<quorate_server::Router>(); }
-    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + std::fmt::Debug>() {} is::<quorate_server::RouterOptions>(); }
-    { fn is<T: Send + Sync>() {} is::<quorate_server::RouterPort>(); }
-    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::RouterStatus>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Acknowledged>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Acknowledgement>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::AssumedQuorum>(); }
