@@ -109,9 +109,14 @@ impl<B: Clone> Confirmation<B> {
         self.round
     }
 
+    /// The time until which a member may take for all entries so far.
+    pub(super) fn due(&self, now: Timestamp) -> Timestamp {
+        self.expected.max(now).after(GRACE)
+    }
+
     pub(super) fn hold(&mut self, now: Timestamp, held: Held<B>, mark: Mark) {
         let mark = self.waiters.back().map_or(mark, |last| last.mark.max(mark));
-        self.waiters.push_back(Waiter { held, mark, due: self.expected.max(now).after(GRACE) });
+        self.waiters.push_back(Waiter { held, mark, due: self.due(now) });
     }
 
     /// The primary has logged this entry, whose write `took` so long. Replicas get as much time.
@@ -121,12 +126,19 @@ impl<B: Clone> Confirmation<B> {
         behind_it.for_each(|waiter| waiter.due = self.expected.after(GRACE));
     }
 
-    /// A write's position is still confirmed without its call, so that the backlog stays bounded.
+    /// A write's position is still confirmed without its call, so that the backlog stays bounded. One waiter for each position is enough.
     pub(super) fn forget(&mut self, call: CallId) {
-        self.waiters.retain(|waiter| !matches!(waiter.held, Held::Message(of) if of == call));
-        let responses =
-            self.waiters.iter_mut().filter(|waiter| matches!(waiter.held, Held::Response(of, _) if of == call));
-        responses.for_each(|waiter| waiter.held = Held::Nothing);
+        let mut last = None;
+        self.waiters.retain_mut(|waiter| {
+            let is_first = last.replace(waiter.mark.index) != Some(waiter.mark.index);
+            match waiter.held {
+                Held::Message(of) | Held::Response(of, _) if of == call => {
+                    waiter.held = Held::Nothing;
+                    is_first
+                }
+                Held::Message(_) | Held::Response(..) | Held::Nothing => true,
+            }
+        });
     }
 
     /// Ends the writes that wait.
@@ -179,6 +191,9 @@ impl<B: Clone> Confirmation<B> {
             let mut others = members.names.iter().filter(|name| **name != local.name);
             let confirmed = others.try_fold(head, |all, name| Some(all.min(peers.get(name)?.confirmed?)));
             self.release(step, confirmed);
+            if confirmed.is_some_and(|all| all.index >= head.index) {
+                self.expected = self.expected.min(step.now);
+            }
         }
         let quorum = local.certain().and_then(|history| self.quorum(step, history, route, peers));
         if let Some(mut names) = quorum {
@@ -235,10 +250,5 @@ impl<B: Clone> Confirmation<B> {
         } else if self.change.as_ref().is_some_and(|change| step.has_reached(change.until)) {
             self.fail(step.now);
         }
-    }
-
-    /// Whether the primary must keep track of this replica although no router names it.
-    pub(super) fn needs(&self, name: &Storage) -> bool {
-        self.change.is_some() || self.is_member(name)
     }
 }

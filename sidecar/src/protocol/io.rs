@@ -100,7 +100,7 @@ pub enum Input<B> {
     Timer,
     /// A call has arrived.
     Call(CallId, Call<B>),
-    /// The service has produced a message or the status of a read. The driver holds it until [`Effect::Release`].
+    /// The service has produced a message or the status of a read. The driver holds it until [`Effect::Release`], and holds only a few.
     Seen(CallId),
     /// The call is over for the driver: finished, cancelled or past its deadline.
     Ended(CallId),
@@ -112,8 +112,8 @@ pub enum Input<B> {
     Found(Option<B>),
     /// The result of [`Effect::Execute`].
     Executed(Executed<B>),
-    /// The service has sent the first byte of [`Effect::Export`], or has failed.
-    ExportFixed,
+    /// The service has sent the first byte of this [`Effect::Export`], or has failed.
+    ExportFixed(CallId),
     /// The result of [`Effect::FetchSnapshot`] with this ticket. `None`: it has failed.
     Snapshot(u64, Option<SnapshotHeader>),
     /// The service no longer works on [`Effect::Import`]. `true`: it has reported success.
@@ -131,7 +131,7 @@ pub enum Input<B> {
     Reply(u64, Reply),
     /// A supervisor orders an import from this claim's primary, unless the replica has left this state.
     Import(Claim, State),
-    /// The database was restored or promoted. Must precede the report of [`Durable::recorded`] to a supervisor.
+    /// The database has begun another era. Must precede the first report of [`Durable::recorded`] in that era.
     NewEra,
     /// An operator distrusts this replica's data.
     Resync,
@@ -169,7 +169,7 @@ pub enum Effect<B> {
     ResetLog {
         /// The start of the new, empty log. `None`: there is none.
         start: Option<Position>,
-        /// The ticket of the snapshot whose request table is taken. `None`: an empty one.
+        /// The ticket of the snapshot whose request table is taken. That snapshot is done with. `None`: an empty table.
         snapshot: Option<u64>,
     },
     /// Delete the entries up to this position.

@@ -28,7 +28,7 @@ pub(super) enum Task<B> {
     },
     Replay(Entry<B>),
     /// Until its first byte.
-    Export,
+    Export(CallId),
     Import {
         ticket: u64,
         position: Position,
@@ -114,6 +114,7 @@ impl<B: Clone> Local<B> {
         self.forget_pending();
         if self.lifetime() != Some(claim.lifetime) && self.history.take().is_some() {
             step.emit(Effect::ResetLog { start: None, snapshot: None });
+            self.durable.recorded = None;
         }
         self.persist(step, |durable| durable.fence = Some(claim.clone()));
     }
@@ -215,11 +216,12 @@ impl<B: Clone> Local<B> {
     }
 
     pub(super) fn imported(&mut self, step: &mut Step<B>, has_succeeded: bool) {
-        if let Some(Task::Import { ticket, position, requests_since, lifetime }) = self.task.take()
-            && has_succeeded
-            && lifetime == self.lifetime()
-        {
+        let running = self.task.take_if(|task| matches!(task, Task::Import { .. }));
+        let Some(Task::Import { ticket, position, requests_since, lifetime }) = running else { return };
+        if has_succeeded && lifetime == self.lifetime() {
             self.reset(step, position, Some(ticket), requests_since);
+        } else {
+            step.emit(Effect::DropSnapshot(ticket));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::{Position, RequestId, State};
 use quorate::rules::{
-    epoch::{Epoch, Generation},
+    epoch::{Epoch, Era, FactsVersion, Generation},
     ids::Storage,
 };
 use std::collections::BTreeSet;
@@ -23,6 +23,8 @@ pub struct Claim {
 pub struct Route {
     /// The election.
     pub claim: Claim,
+    /// Orders the routes of one election.
+    pub version: (Era, FactsVersion),
     /// The nodes that receive writes.
     pub hosts: BTreeSet<Storage>,
     /// The write quorum.
@@ -203,8 +205,8 @@ pub enum Reply {
         /// The write quorum.
         copies: usize,
     },
-    /// The replicas that can be elected.
-    InSync(BTreeSet<Storage>),
+    /// The repository's generation, which is 0 until its first acknowledgement, and the replicas that can be elected.
+    InSync(Generation, BTreeSet<Storage>),
     /// The database has refused the request, or did not respond.
     Failed,
 }

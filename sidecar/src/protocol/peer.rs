@@ -42,11 +42,11 @@ pub(super) struct Wanted {
     pub(super) is_urgent: bool,
 }
 
-/// A replica that wants to become a member must reach `index` soon after `since`.
-struct Trial {
-    ticket: u64,
-    index: u64,
-    since: Timestamp,
+/// A replica keeps up if it reaches this index in the time that a member would get.
+#[derive(Clone, Copy)]
+pub(super) struct Trial {
+    pub(super) index: u64,
+    pub(super) due: Timestamp,
 }
 
 pub(super) struct Peer {
@@ -66,7 +66,8 @@ pub(super) struct Peer {
     probe_at: Timestamp,
     import: Backoff,
     import_at: Timestamp,
-    trial: Option<Trial>,
+    /// With the ticket under which it asks to join.
+    trial: Option<(u64, Trial)>,
     rejoin: Backoff,
     rejoin_at: Timestamp,
 }
@@ -192,21 +193,20 @@ impl Peer {
         (is_wanted && step.repeats(&mut self.import_at, || self.import.pause())).then_some(status.state)
     }
 
-    pub(super) fn asks_to_join(&mut self, now: Timestamp, ticket: u64, head: u64) {
+    pub(super) fn asks_to_join(&mut self, now: Timestamp, ticket: u64, trial: Trial) {
         if self.heard_at.replace(now).is_none() {
             (self.probe, self.probe_at) = (PROBE, now);
         }
-        if self.trial.as_ref().is_none_or(|trial| trial.ticket != ticket) {
-            self.trial = Some(Trial { ticket, index: head, since: now });
+        if self.trial.is_none_or(|(known, _)| known != ticket) {
+            self.trial = Some((ticket, trial));
         }
     }
 
-    /// The ticket with which it joins now: if it keeps up and its pause is over, or if it `is_needed`.
-    pub(super) fn joins(&mut self, now: Timestamp, head: u64, is_needed: bool) -> Option<u64> {
-        let trial = self.trial.as_ref().filter(|trial| self.has(Mark { index: trial.index, round: 0 }))?;
-        let ticket = trial.ticket;
-        let is_admitted = is_needed || (now.since(trial.since) <= GRACE && now >= self.rejoin_at);
-        self.trial = (!is_admitted && trial.index < head).then_some(Trial { ticket, index: head, since: now });
+    /// The ticket with which it joins now: if it keeps up and its pause is over, or if it `is_needed`. Otherwise it gets the `next` trial.
+    pub(super) fn joins(&mut self, now: Timestamp, next: Trial, is_needed: bool) -> Option<u64> {
+        let (ticket, trial) = self.trial.filter(|(_, trial)| self.has(Mark { index: trial.index, round: 0 }))?;
+        let is_admitted = is_needed || (self.rejoin_at..=trial.due).contains(&now);
+        self.trial = (!is_admitted && trial.index < next.index).then_some((ticket, next));
         is_admitted.then_some(ticket)
     }
 

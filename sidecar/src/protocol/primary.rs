@@ -2,11 +2,11 @@
 
 use super::{
     CallId, Doubt, Effect, Entry, Executed, Kind, Logged, Position, Refusal, Request, RequestKind, Round, Route,
-    SnapshotHeader, State, Status, Write,
+    SnapshotHeader, Status, Write,
     confirmation::{Confirmation, Held, Members, Peers},
     io::Step,
     local::{Local, Task},
-    peer::{Mark, Peer, Wanted},
+    peer::{Mark, Peer, Trial, Wanted},
 };
 use quorate::rules::{ids::Storage, time::Timestamp};
 use std::collections::{BTreeMap, VecDeque};
@@ -76,9 +76,8 @@ impl<B: Clone> Primary<B> {
 
     pub(super) fn reroute(&mut self, now: Timestamp, local: &Local<B>, route: Route) {
         let head = local.certain().map_or(0, |history| history.head().index);
-        self.peers.retain(|name, _| route.hosts.contains(name) || self.confirmation.needs(name));
-        let members = self.confirmation.members.iter().flat_map(|members| &members.names);
-        for name in route.hosts.iter().chain(members).filter(|name| **name != local.name) {
+        self.peers.retain(|name, _| route.hosts.contains(name));
+        for name in route.hosts.iter().filter(|name| **name != local.name) {
             self.peers.entry(name.clone()).or_insert_with(|| Peer::new(now, head));
         }
         self.route = route;
@@ -86,6 +85,16 @@ impl<B: Clone> Primary<B> {
 
     pub(super) fn peer(&mut self, name: &Storage) -> Option<&mut Peer> {
         self.peers.get_mut(name)
+    }
+
+    pub(super) fn asks_to_join(&mut self, now: Timestamp, local: &Local<B>, from: &Storage, ticket: u64) {
+        if let Some((peer, history)) = self.peers.get_mut(from).zip(local.certain()) {
+            peer.asks_to_join(now, ticket, Trial { index: history.head().index, due: self.confirmation.due(now) });
+        }
+    }
+
+    pub(super) fn reads(&self) -> usize {
+        self.reads.len()
     }
 
     pub(super) fn has_calls(&self) -> bool {
@@ -120,23 +129,23 @@ impl<B: Clone> Primary<B> {
         }
     }
 
-    /// Returns whether the replica has an entry of this epoch that this node lacks.
-    pub(super) fn status(&mut self, step: &mut Step<B>, local: &mut Local<B>, from: &Storage, status: Status) -> bool {
-        let Some((peer, history)) =
-            self.peers.get_mut(from).zip(local.certain()).filter(|_| status.round.run == self.run)
-        else {
-            return false;
-        };
+    pub(super) fn status(&mut self, step: &mut Step<B>, local: &mut Local<B>, from: &Storage, status: Status) {
+        let peer = self.peers.get_mut(from).filter(|_| status.round.run == self.run);
+        let Some((peer, history)) = peer.zip(local.certain()) else { return };
         peer.receive(step.now, history, status, &mut self.confirmation.round);
-        let is_lost = matches!(status.state, State::At(theirs)
-            if theirs.epoch == self.route.claim.epoch && theirs.index > history.start().index && !history.contains(theirs));
-        if let Some(dissent) = status.dissent.filter(|dissent| history.contains(dissent.position)) {
+        // Only this node writes under its epoch, so its disk has gone back in time.
+        let is_forgotten = |theirs: Position| {
+            theirs.epoch == self.route.claim.epoch && theirs.index > history.start().index && !history.contains(theirs)
+        };
+        if status.state.position().is_some_and(is_forgotten) {
+            local.doubt(step, Doubt::Diverged);
+        } else if let Some(dissent) = status.dissent.filter(|dissent| history.contains(dissent.position)) {
             let agreeing = self.peers.values().filter(|peer| peer.dissent() == Some(dissent)).count();
-            if agreeing * 2 > self.peers.len() + 1 {
+            let voters = self.confirmation.members.as_ref().map_or(self.peers.len() + 1, |members| members.names.len());
+            if agreeing * 2 > voters.max(2) {
                 local.doubt(step, Doubt::Outvoted);
             }
         }
-        is_lost
     }
 
     /// The request table's row for the first write of the queue, which is `call` unless that has ended.
@@ -165,7 +174,9 @@ impl<B: Clone> Primary<B> {
         let Some((head, _)) = self.next(local) else { return };
         for (name, peer) in &mut self.peers {
             let is_needed = self.confirmation.is_member(name) || self.confirmation.is_overdue(step.now);
-            if let Some(ticket) = peer.joins(step.now, head.index, is_needed) {
+            if let Some(ticket) =
+                peer.joins(step.now, Trial { index: head.index, due: self.confirmation.due(step.now) }, is_needed)
+            {
                 self.confirmation.join(name);
                 step.send(name, &self.route.claim, Kind::Joined { ticket, position: head });
             }
@@ -187,7 +198,7 @@ impl<B: Clone> Primary<B> {
             self.peers.get_mut(&replica).into_iter().for_each(|peer| peer.exported(head));
             let requests_for = step.now.since(local.durable.requests_since);
             step.emit(Effect::Export(call, SnapshotHeader { position: head, requests_for }));
-            local.task = Some(Task::Export);
+            local.task = Some(Task::Export(call));
         } else if let Some((call, write, _)) = queue.writes.front()
             && self.confirmation.backlog(head.index) < BACKLOG_MAX
         {
@@ -223,7 +234,9 @@ pub(super) fn executed<B: Clone>(
 ) {
     let Task::Write { call, write: Write { id, request, .. }, previous, position, began } = task else { return };
     let refuse = |step: &mut Step<B>, why| {
-        call.into_iter().zip([why]).for_each(|(call, why)| step.emit(Effect::Refuse(call, why)))
+        if let Some(call) = call {
+            step.emit(Effect::Refuse(call, why));
+        }
     };
     let write = match executed {
         Executed::Applied { response, digest } => Some(Logged { id, request, response, digest: Some(digest) }),

@@ -12,8 +12,8 @@ use super::{
 use quorate::rules::{ids::Storage, time::Timestamp};
 use std::{mem, time::Duration};
 
-/// Maximum number of calls that wait for their turn.
-const QUEUE_MAX: usize = 1_024;
+/// Maximum number of calls that wait for their turn, together with reads in progress.
+const CALLS_MAX: usize = 16_384;
 /// The time after its last call at which a primary stops trying to reach its replicas and the database.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
 
@@ -79,7 +79,8 @@ impl<B: Clone> Replica<B> {
         }
     }
 
-    /// `now` counts from the Unix epoch, because [`Durable::requests_since`](super::Durable::requests_since) outlives the process.
+    /// `now` must not go back within a process. It counts from the Unix epoch, because
+    /// [`Durable::requests_since`](super::Durable::requests_since) outlives the process.
     pub fn handle(&mut self, now: Timestamp, input: Input<B>) -> Output<B> {
         let mut step = Step { now, output: Output { effects: Vec::new(), wake: None } };
         self.accept(&mut step, input);
@@ -113,16 +114,20 @@ impl<B: Clone> Replica<B> {
                 }
             }
             (Input::Found(row), role) => {
-                if let (Some(Task::Find(call)), Some(primary)) = (local.task.take(), role.primary()) {
+                if let (Some(Task::Find(call)), Some(primary)) =
+                    (local.task.take_if(|task| matches!(task, Task::Find(_))), role.primary())
+                {
                     primary.found(step, local, &mut self.queue, call, row);
                 }
             }
-            (Input::Executed(executed), role) => match local.task.take() {
-                Some(Task::Replay(entry)) => local.replayed(step, entry, executed),
-                Some(task) => primary::executed(step, local, role.primary(), task, executed),
-                None => {}
-            },
-            (Input::ExportFixed, _) => local.task = None,
+            (Input::Executed(executed), role) => {
+                match local.task.take_if(|task| matches!(task, Task::Replay(_) | Task::Write { .. })) {
+                    Some(Task::Replay(entry)) => local.replayed(step, entry, executed),
+                    Some(task) => primary::executed(step, local, role.primary(), task, executed),
+                    None => {}
+                }
+            }
+            (Input::ExportFixed(id), _) => _ = local.task.take_if(|task| matches!(task, Task::Export(of) if *of == id)),
             (Input::Imported(has_succeeded), _) => local.imported(step, has_succeeded),
             (Input::Resync, _) => local.doubt(step, Doubt::Diverged),
             (Input::Trim { expired, excess }, role) => {
@@ -181,6 +186,8 @@ impl<B: Clone> Replica<B> {
         self.called_at = step.now;
         match &mut self.role {
             Role::Backup(_) => self.take_over(step, route),
+            Role::Takeover(takeover) if takeover.route.version >= route.version => {}
+            Role::Primary(primary) if primary.route.version >= route.version => {}
             Role::Takeover(takeover) => takeover.route = route,
             Role::Primary(primary) => primary.reroute(step.now, &self.local, route),
             Role::Suspended(Suspended { members, copies }) => {
@@ -204,14 +211,17 @@ impl<B: Clone> Replica<B> {
             let known = self.local.durable.fence.as_ref().unwrap_or(claim);
             return step.emit(Effect::Refuse(id, Refusal::Fenced(known.clone())));
         }
+        let has_room = self.queue.len() + self.role.primary().map_or(0, |primary| primary.reads()) < CALLS_MAX;
         match (call, &mut self.role) {
             (Call::CatchUp(route), Role::Backup(backup)) => backup.catch_up(step, &mut self.local, id, route),
-            (Call::Export(_, replica), Role::Primary(_)) => self.queue.exports.push_back((id, replica)),
-            (Call::Write(route, write), _) if self.queue.len() < QUEUE_MAX => {
+            (Call::Export(_, replica), Role::Primary(_)) if self.queue.exports.len() < CALLS_MAX => {
+                self.queue.exports.push_back((id, replica))
+            }
+            (Call::Write(route, write), _) if has_room => {
                 self.queue.writes.push_back((id, write, step.now));
                 self.lead(step, route);
             }
-            (Call::Read(route), _) if self.queue.len() < QUEUE_MAX => {
+            (Call::Read(route), _) if has_room => {
                 self.queue.reads.push(id);
                 self.lead(step, route);
             }
@@ -229,16 +239,11 @@ impl<B: Clone> Replica<B> {
             (kind, Role::Backup(backup)) if !leads => backup.receive(step, &mut self.local, &claim, kind),
             (Kind::Status(status), Role::Takeover(takeover)) => takeover.status(from, status),
             (Kind::Tail(entries), Role::Takeover(_)) => self.local.receive(entries),
-            (Kind::Status(status), Role::Primary(primary)) => {
-                if primary.status(step, &mut self.local, &from, status) {
-                    self.local.doubt(step, Doubt::Diverged);
-                }
-            }
+            (Kind::Status(status), Role::Primary(primary)) => primary.status(step, &mut self.local, &from, status),
             (Kind::Join { ticket, route }, _) => {
                 self.lead(step, route);
-                let peer = self.role.primary().and_then(|primary| primary.peer(&from));
-                if let Some((peer, history)) = peer.zip(self.local.certain()) {
-                    peer.asks_to_join(step.now, ticket, history.head().index);
+                if let Some(primary) = self.role.primary() {
+                    primary.asks_to_join(step.now, &self.local, &from, ticket);
                 }
             }
             _ => {}

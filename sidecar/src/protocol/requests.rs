@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// How long the driver keeps a row of the request table, at least.
 pub const REQUEST_TTL: Duration = Duration::from_secs(600);
-/// How long a retry may take from its router to the primary, together with any step of the primary's clock.
+/// How long the head of a retry may take from its router to the primary, together with any step of the primary's clock.
 pub const TRANSIT_MAX: Duration = Duration::from_secs(10);
 /// The number of crashes of the service after which a write is not tried on another node.
 const CRASHES_MAX: u8 = 2;
@@ -17,7 +17,7 @@ pub struct RequestId(pub u128);
 /// What is known about the earlier attempts of a write, if one of them may have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retry {
-    /// The time from the first attempt until this one was sent.
+    /// The time from the first attempt until this one was sent, plus the time that its request took to arrive completely.
     pub age: Duration,
     /// How many ended with [`Refusal::ServiceCrashed`](super::Refusal::ServiceCrashed).
     pub crashes: u8,

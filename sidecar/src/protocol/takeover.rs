@@ -1,7 +1,12 @@
 //! Before a new or restarted primary serves, it fences the replicas, takes the entries that extend its log, and looks for a better source.
 
 use super::{Effect, Kind, Position, Reply, Request, RequestKind, Round, Route, State, Status, io::Step, local::Local};
-use quorate::rules::{backoff::Backoff, epoch::Epoch, ids::Storage, time::Timestamp};
+use quorate::rules::{
+    backoff::Backoff,
+    epoch::{Epoch, Generation},
+    ids::Storage,
+    time::Timestamp,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -9,6 +14,8 @@ use std::{
 
 /// How long it waits for more replicas than it needs. One that is ahead would have to import otherwise.
 const PATIENCE: Duration = Duration::from_millis(50);
+/// How long it waits for in-sync replicas while only others respond. Those cannot show that its disk is an older one.
+const PATIENCE_FOR_IN_SYNC: Duration = Duration::from_secs(1);
 const RESEND: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 pub(super) struct Takeover {
@@ -19,7 +26,9 @@ pub(super) struct Takeover {
     responses: BTreeMap<Storage, State>,
     disconnected: BTreeSet<Storage>,
     in_sync: Option<BTreeSet<Storage>>,
-    patient_until: Timestamp,
+    /// Whether the database says that it has never acknowledged a write.
+    is_unwritten: bool,
+    asked_at: Timestamp,
     resend: Backoff,
     resend_at: Timestamp,
     ask: Backoff,
@@ -36,6 +45,8 @@ struct Facts<'a> {
     copies: usize,
     responses: &'a BTreeMap<Storage, State>,
     in_sync: Option<&'a BTreeSet<Storage>>,
+    /// Whether no further response is worth waiting for.
+    has_waited: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -54,14 +65,20 @@ fn decide(facts: &Facts<'_>) -> Decision {
     if is_certain && better().any(|(_, state)| state.position().is_some_and(|theirs| theirs.epoch == facts.epoch)) {
         return Decision::Ask(RequestKind::Lost);
     }
-    if better().next().is_some() || matches!(facts.own, State::Doubtful(_)) {
-        let Some(in_sync) = facts.in_sync else { return Decision::Ask(RequestKind::InSync) };
-        if let Some((best, _)) = better().filter(|(name, _)| in_sync.contains(*name)).max_by_key(|(_, state)| **state) {
-            return Decision::Ask(RequestKind::HandOver(best.clone()));
-        }
-        if !is_certain && in_sync.iter().any(|name| name != facts.name && !facts.responses.contains_key(name)) {
-            return Decision::Ask(RequestKind::InSync);
-        }
+    let Some(in_sync) = facts.in_sync else { return Decision::Ask(RequestKind::InSync) };
+    if let Some((best, _)) = better().filter(|(name, _)| in_sync.contains(*name)).max_by_key(|(_, state)| **state) {
+        return Decision::Ask(RequestKind::HandOver(best.clone()));
+    }
+    let heard = in_sync.iter().filter(|name| *name == facts.name || facts.responses.contains_key(*name)).count();
+    let needed = match facts.own {
+        State::At(_) if facts.has_waited => 0,
+        State::Blank if better().next().is_none() => facts.copies.max(2),
+        State::At(_) => facts.copies.max(2),
+        // Unreachable is not uncertain.
+        State::Blank | State::Doubtful(_) => in_sync.len(),
+    };
+    if heard < needed.min(in_sync.len()) {
+        return Decision::Ask(RequestKind::InSync);
     }
     if facts.responses.len() + 1 < facts.copies {
         Decision::Wait
@@ -77,9 +94,23 @@ fn decide(facts: &Facts<'_>) -> Decision {
 
 impl Takeover {
     pub(super) fn new(route: Route, run: u64) -> Self {
-        let (asked_as, responses, disconnected, in_sync, patient_until, resend_at, ask_at) = Default::default();
+        let (asked_as, responses, disconnected, in_sync, is_unwritten, asked_at, resend_at, ask_at) =
+            Default::default();
         let (round, resend, ask) = (Round { run, number: 0 }, RESEND, RESEND);
-        Self { route, round, asked_as, responses, disconnected, in_sync, patient_until, resend, resend_at, ask, ask_at }
+        Self {
+            route,
+            round,
+            asked_as,
+            responses,
+            disconnected,
+            in_sync,
+            is_unwritten,
+            asked_at,
+            resend,
+            resend_at,
+            ask,
+            ask_at,
+        }
     }
 
     pub(super) fn status(&mut self, from: Storage, status: Status) {
@@ -93,10 +124,10 @@ impl Takeover {
     }
 
     pub(super) fn reply(&mut self, now: Timestamp, id: u64, reply: Reply) {
-        if let (true, Reply::InSync(in_sync)) = (id == self.round.run, reply)
+        if let (true, Reply::InSync(generation, in_sync)) = (id == self.round.run, reply)
             && self.in_sync.as_ref() != Some(&in_sync)
         {
-            (self.in_sync, self.ask_at) = (Some(in_sync), now);
+            (self.in_sync, self.is_unwritten, self.ask_at) = (Some(in_sync), generation == Generation(0), now);
         }
     }
 
@@ -109,7 +140,7 @@ impl Takeover {
         if self.asked_as.replace(own) != Some(own) {
             self.round.number += 1;
             self.responses.clear();
-            (self.resend, self.resend_at, self.patient_until) = (RESEND, step.now, step.now.after(PATIENCE));
+            (self.resend, self.resend_at, self.asked_at) = (RESEND, step.now, step.now);
         }
         let hosts = self.route.hosts.iter().chain(self.in_sync.iter().flatten());
         let others: BTreeSet<&Storage> = hosts.filter(|host| **host != local.name).collect();
@@ -117,7 +148,8 @@ impl Takeover {
             others.iter().for_each(|other| step.send(other, claim, Kind::Recover { round: self.round, state: own }));
         }
         let is_silent = |other: &&Storage| !self.responses.contains_key(*other) && !self.disconnected.contains(*other);
-        if others.iter().any(is_silent) && !step.has_reached(self.patient_until) {
+        let may_respond = others.iter().any(is_silent);
+        if may_respond && self.in_sync.is_some() && !step.has_reached(self.asked_at.after(PATIENCE)) {
             return false;
         }
         let decision = decide(&Facts {
@@ -128,6 +160,7 @@ impl Takeover {
             copies: self.route.copies,
             responses: &self.responses,
             in_sync: self.in_sync.as_ref(),
+            has_waited: !may_respond || step.has_reached(self.asked_at.after(PATIENCE_FOR_IN_SYNC)),
         });
         match decision {
             Decision::Wait => return false,
@@ -143,8 +176,8 @@ impl Takeover {
             }
             Decision::Serve => {}
             Decision::NewHistory => {
-                // Before its first log or import, the data has no write that the request table could lack.
-                let is_first = own == State::Blank && local.durable.doubt.is_none();
+                // In a new repository, and before any import, the data has no write that the request table could lack.
+                let is_first = self.is_unwritten && own == State::Blank && local.durable.doubt.is_none();
                 let start = Position { epoch: claim.epoch, index: 0, run: local.new_id() };
                 local.reset(step, start, None, if is_first { Timestamp::default() } else { step.now });
             }
@@ -167,10 +200,10 @@ mod tests {
         let [outvoted, diverged, uncertain] = [Doubt::Outvoted, Doubt::Diverged, Doubt::Uncertain].map(Doubtful);
         // The responses are those of g2 and g3; the in-sync set is g1 up to the given number.
         for (what, own, responses, in_sync, has_led, expected) in [
-            ("a failover", later, vec![old], None, false, Serve),
-            ("no response", later, vec![], None, false, Wait),
-            ("a new repository", Blank, vec![Blank], None, false, NewHistory),
-            ("an empty disk", Blank, vec![old], None, false, Ask(InSync)),
+            ("any takeover", later, vec![old], None, false, Ask(InSync)),
+            ("a failover", later, vec![old], Some(3), false, Serve),
+            ("no response", later, vec![], Some(1), false, Wait),
+            ("a new repository", Blank, vec![Blank], Some(3), false, NewHistory),
             ("an empty disk", Blank, vec![uncertain, old], Some(3), false, Ask(HandOver(name(3)))),
             ("an older disk", old, vec![later], Some(3), false, Ask(HandOver(name(2)))),
             ("an older disk after its own writes", old, vec![own_epoch], None, false, Ask(Lost)),
@@ -184,7 +217,16 @@ mod tests {
             let responses = responses.into_iter().enumerate().map(|(at, state)| (name(at + 2), state)).collect();
             let in_sync = in_sync.map(|last| (1..=last).map(name).collect());
             let (epoch, in_sync) = ("1.3".parse().unwrap(), in_sync.as_ref());
-            let facts = Facts { name: &name(1), epoch, own, has_led, copies: 2, responses: &responses, in_sync };
+            let facts = Facts {
+                name: &name(1),
+                epoch,
+                own,
+                has_led,
+                copies: 2,
+                responses: &responses,
+                in_sync,
+                has_waited: true,
+            };
             assert_eq!(decide(&facts), expected, "{what}");
         }
     }

@@ -79,7 +79,9 @@ impl World {
         let running = self.clients.running.get_mut(&call).unwrap();
         let known = self.database.routes.iter().filter(|route| route.claim.lifetime == running.lifetime);
         let mut known = known.filter(|route| route.claim.epoch >= running.epoch);
-        let route = if is_outdated || running.attempts == 0 {
+        let route = if is_outdated {
+            known.next()
+        } else if running.attempts == 0 {
             known.rfind(|route| route.claim.epoch == running.epoch)
         } else {
             known.next_back()

@@ -5,7 +5,7 @@ use crate::{
     world::{SUPERVISOR, World, ms},
 };
 use quorate::rules::{
-    epoch::{Epoch, Era, Generation},
+    epoch::{Epoch, Era, FactsVersion, Generation},
     ids::Storage,
     quorum::{ReplicaSet, WriteQuorum},
     time::Timestamp,
@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Rows {
     pub claim: Option<Claim>,
     pub generation: i64,
+    pub hosts: BTreeSet<usize>,
     /// The generation of each replica. Learners have none.
     pub replicas: BTreeMap<usize, i64>,
 }
@@ -38,6 +39,7 @@ pub struct Database {
     pub removing: Option<usize>,
     /// The next acknowledgement is forgotten while its reply is on the way.
     pub forgets_next: bool,
+    commits: i64,
     restores: i64,
     epochs: i64,
 }
@@ -70,13 +72,20 @@ impl World {
     }
 
     pub fn copies(&self) -> usize {
-        let (all, recorded) =
-            (self.named(0..self.names.len()), self.named(self.database.rows.replicas.keys().copied()));
+        let (all, recorded) = (
+            self.named(self.database.rows.hosts.iter().copied()),
+            self.named(self.database.rows.replicas.keys().copied()),
+        );
         ReplicaSet::new(&all, &all, &recorded).needed(WriteQuorum::Majority) as usize
     }
 
     fn route(&self) -> Route {
-        Route { claim: self.claim(), hosts: self.named(0..self.names.len()), copies: self.copies() }
+        Route {
+            claim: self.claim(),
+            version: (Era(self.database.restores), FactsVersion(self.database.commits)),
+            hosts: self.named(self.database.rows.hosts.iter().copied()),
+            copies: self.copies(),
+        }
     }
 
     fn next_epoch(&mut self) -> Epoch {
@@ -86,9 +95,12 @@ impl World {
 
     fn committed(&mut self) {
         self.log("database", &self.database.rows);
+        self.database.commits += 1;
         self.database.backups.push(self.database.rows.clone());
         let route = self.route();
-        if route.claim.primary.is_some() && self.database.routes.last() != Some(&route) {
+        if route.claim.primary.is_some()
+            && self.database.routes.last().is_none_or(|last| *last != Route { version: last.version, ..route.clone() })
+        {
             self.database.routes.push(route);
         }
         self.check_replicas();
@@ -98,7 +110,12 @@ impl World {
     pub fn create(&mut self, primary: usize, members: usize) {
         let epoch = self.next_epoch();
         let claim = Some(Claim { epoch, primary: Some(self.names[primary].clone()), lifetime: epoch });
-        self.database.rows = Rows { claim, generation: 0, replicas: (0..members).map(|node| (node, 0)).collect() };
+        self.database.rows = Rows {
+            claim,
+            generation: 0,
+            hosts: (0..self.names.len()).collect(),
+            replicas: (0..members).map(|node| (node, 0)).collect(),
+        };
         self.database.backups.clear();
         self.records.begin_lifetime(epoch);
         self.committed();
@@ -111,6 +128,20 @@ impl World {
             self.database.rows.claim = Some(Claim { epoch, primary, ..self.claim() });
             self.committed();
         }
+    }
+
+    /// Deletes a replica's record, or assigns its node again as a learner. A restore would not know of a deletion.
+    pub fn reassign(&mut self, node: usize) {
+        let (is_spare, rows) = (
+            self.primary() != Some(node) && self.database.rows.in_sync().any(|other| other != node),
+            &mut self.database.rows,
+        );
+        if !rows.hosts.insert(node) && is_spare {
+            rows.hosts.remove(&node);
+            rows.replicas.remove(&node);
+        }
+        self.database.backups.clear();
+        self.committed();
     }
 
     /// Also stands for a rename, after which the old path is free, too. A new repository takes the path.
@@ -192,6 +223,7 @@ impl World {
             return self.elect(other);
         }
         if other != primary
+            && self.database.rows.hosts.contains(&other)
             && is_healthy(other)
             && !self.is_in_sync(other)
             && self.database.copying_until[other] <= self.now
@@ -208,7 +240,12 @@ impl World {
             world.database.copying_until[node] = world.now;
             let rows = &world.database.rows;
             let is_news = rows.replicas.get(&node).map_or(generation == rows.generation, |known| *known < generation);
-            if is_news && world.is_deciding() && world.claim() == claim && world.database.restores == restores {
+            if is_news
+                && rows.hosts.contains(&node)
+                && world.is_deciding()
+                && world.claim() == claim
+                && world.database.restores == restores
+            {
                 world.records.count("catch-ups");
                 world.database.rows.replicas.insert(node, generation);
                 world.committed();
@@ -249,7 +286,10 @@ impl World {
                 }
                 self.after(pause, move |world| reply(world, Reply::Acknowledged { generation, in_sync, copies }));
             }
-            RequestKind::InSync => reply(self, Reply::InSync(self.named(self.database.rows.in_sync()))),
+            RequestKind::InSync => reply(
+                self,
+                Reply::InSync(Generation(self.database.rows.generation), self.named(self.database.rows.in_sync())),
+            ),
             RequestKind::HandOver(to) => {
                 self.records.count("requests to hand over");
                 self.elect(self.index(&to));

@@ -5,11 +5,11 @@ use crate::{
     service::Method,
     world::{World, ms},
 };
-use quorate_sidecar::protocol::{Input, State, Suspended, TRANSIT_MAX};
+use quorate_sidecar::protocol::{Input, State, TRANSIT_MAX};
 use std::time::Duration;
 
-const WRITE: Wish = Wish::Write { method: Method::Append, takes: ms(1) };
-const READ: Wish = Wish::Read { messages: 1 };
+pub const WRITE: Wish = Wish::Write { method: Method::Append, takes: ms(1) };
+pub const READ: Wish = Wish::Read { messages: 1 };
 
 macro_rules! drills {
     ($($drill:ident),* $(,)?) => {
@@ -42,7 +42,7 @@ drills![
     a_write_that_crashes_the_service_spares_the_third_node,
 ];
 
-fn cluster() -> World {
+pub fn cluster() -> World {
     let mut world = World::new(1, 3, false, false);
     recovers(&mut world);
     world
@@ -50,7 +50,7 @@ fn cluster() -> World {
 
 impl World {
     /// How long the call took, if it got a response.
-    fn completes(&mut self, wish: Wish, deadline: Duration) -> Option<Duration> {
+    pub fn completes(&mut self, wish: Wish, deadline: Duration) -> Option<Duration> {
         let call = self.begin(wish, deadline);
         self.run_until(deadline, |world| world.clients.took.contains_key(&call));
         self.clients.took.get(&call).copied()
@@ -229,9 +229,4 @@ fn a_write_that_crashes_the_service_spares_the_third_node(world: &mut World) {
     assert_eq!(world.completes(Wish::Write { method: Method::Poison, takes: ms(1) }, ms(20_000)), None);
     world.clients.is_poison_active = false;
     assert!(world.records.counted("crashes of the service") == crashes + 2, "a write crashes a third node");
-}
-
-#[test]
-fn an_idle_primary_keeps_a_few_words_beside_the_names_of_its_members() {
-    assert!(size_of::<Option<Suspended>>() <= 3 * size_of::<usize>());
 }

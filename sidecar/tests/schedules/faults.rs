@@ -33,12 +33,13 @@ enum Fault {
     RestoreDuringAcknowledgement,
     UnseenReign,
     LateOrder,
+    Reassignment,
     Removal,
     ReplacedDisk,
 }
 
 /// Those that stand here twice are more likely.
-const FAULTS: [Fault; 27] = {
+const FAULTS: [Fault; 28] = {
     use Fault::*;
     [
         Election,
@@ -66,6 +67,7 @@ const FAULTS: [Fault; 27] = {
         RestoreDuringAcknowledgement,
         UnseenReign,
         LateOrder,
+        Reassignment,
         Removal,
         ReplacedDisk,
     ]
@@ -134,6 +136,12 @@ impl World {
         (self.clients.is_poison_active, self.database.forgets_next) = (false, false);
         self.network.cut_until = Default::default();
         self.nodes.iter_mut().for_each(|node| node.dies_after = None);
+        assert!(self.run_until(ms(60_000), World::is_deciding), "the database does not recover");
+        for node in 0..self.nodes.len() {
+            if !self.database.rows.hosts.contains(&node) {
+                self.reassign(node);
+            }
+        }
     }
 
     fn isolate(&mut self, node: usize, until: Timestamp) {
@@ -194,9 +202,10 @@ impl World {
                 self.elect(any);
                 self.after(lasts, move |world| world.deliver(replica, Input::Import(claim, replaces)));
             }
+            Fault::Reassignment if self.is_deciding() => self.reassign(any),
             Fault::Removal if self.is_deciding() => self.remove(),
             Fault::ReplacedDisk if self.nodes.len() > 1 => self.replace_disk(node, disks),
-            Fault::Freeze | Fault::Restore | Fault::Removal | Fault::ReplacedDisk => {}
+            Fault::Freeze | Fault::Restore | Fault::Reassignment | Fault::Removal | Fault::ReplacedDisk => {}
         }
     }
 

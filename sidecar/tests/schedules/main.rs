@@ -9,6 +9,7 @@
 //! | `records` | what clients were told, and what must hold always |
 //! | `faults` | what goes wrong in one history |
 //! | `drills` | what must hold in a quiet cluster |
+//! | `scenarios` | schedules that the search meets seldom or never |
 
 mod client;
 mod database;
@@ -16,6 +17,7 @@ mod drills;
 mod faults;
 mod node;
 mod records;
+mod scenarios;
 mod service;
 mod world;
 

@@ -90,7 +90,9 @@ impl Node {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.memory.wake.is_none() && self.memory.replica.as_ref().is_none_or(Replica::is_idle)
+        self.memory.wake.is_none()
+            && self.memory.snapshots.is_empty()
+            && self.memory.replica.as_ref().is_none_or(Replica::is_idle)
     }
 }
 
@@ -330,7 +332,7 @@ impl World {
             world.send(node, to, move |world| {
                 world.in_process(to, process, move |world| world.snapshot(to, ticket, snapshot))
             });
-            world.handle(node, Input::ExportFixed);
+            world.handle(node, Input::ExportFixed(call));
         });
     }
 

@@ -1,0 +1,128 @@
+//! Schedules that the search meets seldom or never. `records` checks each response here, too.
+
+use crate::{
+    client::Wish,
+    drills::{READ, WRITE, cluster, recovers},
+    node::Disk,
+    service::Method,
+    world::{World, ms},
+};
+use quorate_sidecar::protocol::{CallId, Input, State, Suspended};
+
+fn write(takes: u64) -> Wish {
+    Wish::Write { method: Method::Append, takes: ms(takes) }
+}
+
+/// Three replicas with data, and a fourth node that is a host but has not been copied to.
+fn with_blank_learner() -> World {
+    let mut world = World::new(1, 4, false, false);
+    world.reassign(3);
+    world.completes(WRITE, ms(5_000)).unwrap();
+    world.run_for(ms(5_000));
+    world.database.copying_until[3] = world.now.after(ms(600_000));
+    world
+}
+
+fn is_elected_with(world: &mut World, disk: Disk) {
+    world.reassign(3);
+    world.kill(1, true, ms(1));
+    (world.nodes[1].disk, world.nodes[1].has_lost_data) = (disk, true);
+    world.run_for(ms(100));
+    assert_eq!(world.nodes[3].state(), State::Blank);
+    world.elect(1);
+    for slow in [0, 2] {
+        world.nodes[slow].frozen_until = world.now.after(ms(300));
+    }
+    world.completes(READ, ms(5_000)).unwrap();
+}
+
+#[test]
+fn a_blank_learner_does_not_vouch_for_a_primary_with_an_empty_disk() {
+    is_elected_with(&mut with_blank_learner(), Disk::default());
+}
+
+#[test]
+fn a_blank_learner_does_not_vouch_for_a_primary_with_an_older_disk() {
+    let mut world = with_blank_learner();
+    let older = world.nodes[1].disk.clone();
+    world.completes(WRITE, ms(5_000)).unwrap();
+    world.run_for(ms(5_000));
+    is_elected_with(&mut world, older);
+}
+
+#[test]
+fn a_stall_of_the_primary_does_not_lengthen_later_timeouts() {
+    let mut world = cluster();
+    world.nodes[0].slower_by = ms(20_000);
+    world.completes(WRITE, ms(60_000)).unwrap();
+    world.nodes[0].slower_by = ms(0);
+    world.nodes[2].frozen_until = world.now.after(ms(100_000));
+    assert!(world.completes(WRITE, ms(250)).is_some());
+}
+
+#[test]
+fn an_outdated_route_does_not_raise_the_write_quorum_of_other_calls() {
+    let mut world = World::new(1, 5, false, false);
+    recovers(&mut world);
+    let outdated = world.database.routes.last().unwrap().clone();
+    (2..5).for_each(|node| world.kill(node, false, ms(600_000)));
+    (3..5).for_each(|node| world.reassign(node));
+    world.completes(WRITE, ms(5_000)).unwrap();
+    let running = world.begin(write(20), ms(20_000));
+    world.run_for(ms(5));
+    world.database.routes.push(outdated);
+    world.begin(READ, ms(10));
+    assert!(world.run_until(ms(100), |world| world.clients.took.contains_key(&running)));
+}
+
+#[test]
+fn a_replica_that_is_no_host_any_more_gets_no_data() {
+    let mut world = cluster();
+    world.reassign(2);
+    world.kill(2, false, ms(1));
+    world.nodes[2].disk = Disk::default();
+    world.run_for(ms(100));
+    world.completes(WRITE, ms(100)).unwrap();
+    world.run_for(ms(60_000));
+    assert!(world.nodes[2].disk.data.values.is_empty());
+}
+
+#[test]
+fn a_retry_is_not_executed_again_after_the_only_log_was_lost() {
+    let mut world = World::new(1, 1, false, false);
+    recovers(&mut world);
+    let call = world.begin(write(20), ms(5_000));
+    world.run_until(ms(100), |world| world.nodes[0].disk.data.values.contains(&call));
+    world.kill(0, false, ms(1));
+    let data = std::mem::take(&mut world.nodes[0].disk).data;
+    world.nodes[0].disk.data = data;
+    world.run_for(ms(5_000));
+    assert_eq!(world.records.counted("unknown outcomes"), 1);
+    recovers(&mut world);
+}
+
+#[test]
+fn a_late_failure_of_an_export_does_not_end_a_write() {
+    let mut world = cluster();
+    let call = world.begin(write(20), ms(5_000));
+    world.run_for(ms(10));
+    world.deliver(0, Input::ExportFixed(CallId(1)));
+    assert!(world.run_until(ms(100), |world| world.clients.took.contains_key(&call)));
+}
+
+#[test]
+fn a_replica_that_is_as_fast_as_the_primary_rejoins_between_long_writes() {
+    let mut world = cluster();
+    world.kill(2, false, ms(100));
+    world.completes(WRITE, ms(5_000)).unwrap();
+    world.database.copying_until[2] = world.now.after(ms(7_010));
+    world.run_for(ms(5_000));
+    world.completes(READ, ms(5_000)).unwrap();
+    (0..120).for_each(|_| _ = world.begin(write(500), ms(200_000)));
+    assert!(!world.is_in_sync(2) && world.run_until(ms(5_000), |world| world.is_in_sync(2)));
+}
+
+#[test]
+fn an_idle_primary_keeps_three_words_beside_the_names_of_its_members() {
+    assert!(size_of::<Option<Suspended>>() <= 3 * size_of::<usize>());
+}
