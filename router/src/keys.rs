@@ -13,7 +13,9 @@ type RouterKey = Key<RouterOptions>;
 const METHODS: &str = "a list of methods such as \"/package.Service/Method\", with * for any text";
 
 fn add_methods(methods: &mut Vec<String>, value: &Value) -> Option<()> {
-    let listed: Option<Vec<_>> = value.as_array()?.iter().map(|method| method.as_str().map(str::to_owned)).collect();
+    // Checked here, too, so that the error names the spelling of the key that the file has.
+    let method = |method: &Value| method.as_str().filter(|method| method.starts_with('/')).map(str::to_owned);
+    let listed: Option<Vec<_>> = value.as_array()?.iter().map(method).collect();
     methods.extend(listed?);
     Some(())
 }

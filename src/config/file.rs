@@ -163,9 +163,15 @@ pub(super) fn fill<T: 'static>(
     problems: &mut Vec<Problem>,
 ) {
     for key in allowed.0 {
+        let Some(value) = take(&mut table, key.path) else { continue };
         // Templates write `""` for a key without a value.
-        let is_set = |value: &Value| value.as_str() != Some("") || matches!(key.slot, Slot::Other(..));
-        let Some(value) = take(&mut table, key.path).filter(is_set) else { continue };
+        if value.as_str() == Some("") {
+            // A few keys give it a meaning of their own.
+            if let Slot::Other(_, set, _) = key.slot {
+                set(into, &value);
+            }
+            continue;
+        }
         let what = key.slot.take(into, value).err().or_else(|| key.slot.problem(into));
         problems.extend(what.map(|what| Problem::new(join_path(above, key.path), what)));
     }

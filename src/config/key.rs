@@ -185,7 +185,8 @@ impl<T> Slot<T> {
     /// The value as an error may show it. A value of the wrong type, or with an `@`, may contain a password.
     fn quoted(&self, value: &Value) -> String {
         let shown = value.to_string();
-        if matches!(self, Slot::Secret(_)) || shown.contains('@') {
+        let is_wrapped_text = matches!((self, value), (Slot::Text(_), Value::Array(_) | Value::Table(_)));
+        if matches!(self, Slot::Secret(_)) || is_wrapped_text || shown.contains('@') {
             format!("this {}", value.type_str())
         } else {
             shown

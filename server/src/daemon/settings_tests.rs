@@ -105,8 +105,26 @@ fn variables_override_the_file() {
 
 #[test]
 fn a_token_that_is_no_hash_is_refused_without_being_repeated() {
-    let error = read("[[server.token]]\nname = 'a'\nrole = 'viewer'\nsha256 = 'quorate_secret'", &[]).unwrap_err();
-    assert!(error.contains("server.token[0].sha256") && !error.contains("secret"), "{error}");
+    for token in ["'quorate_secret'", "['quorate_secret']"] {
+        let error = read(&format!("[[server.token]]\nname = 'a'\nrole = 'viewer'\nsha256 = {token}"), &[]).unwrap_err();
+        assert!(error.contains("server.token[0].sha256") && !error.contains("secret"), "{error}");
+    }
+}
+
+#[test]
+fn an_empty_value_leaves_a_key_unset_but_turns_the_socket_off() {
+    let text = "server = { listen = '', probes = '', socket = '' }\nrouter = { listen = '', field = '', threads = '' }";
+    let settings = read(text, &[]).unwrap();
+    assert_eq!((settings.listen, settings.probes, settings.socket()), (None, None, None));
+    assert_eq!(settings.router, Some(RouterOptions::default()));
+}
+
+#[test]
+fn a_wrong_method_is_reported_under_the_key_as_it_was_spelled() {
+    for key in ["router.idempotent", "router.repeatable"] {
+        let error = read(&format!("{key} = ['Put']"), &[]).unwrap_err();
+        assert!(error.contains(key) && error.contains("Put"), "{error}");
+    }
 }
 
 #[test]
