@@ -80,9 +80,10 @@ impl Failed {
         }
         let Error::RepositoryNotFound = error else { return Self::new(Failure::Final, refusal::of(error)) };
         let message = format!(
-            "repository {:?} is not recorded: add it with `quorate repo add PATH --reason TEXT`, or set `create = true` for the \
+            "repository {:?} is not recorded: add it with `quorate repo add {} --reason TEXT`, or set `create = true` for the \
              router, so that the first write adds it",
-            path.as_str()
+            path.as_str(),
+            refusal::quoted(path.as_str())
         );
         Self::new(Failure::Final, refusal::status(Code::NotFound, REPOSITORY_NOT_FOUND, message))
     }

@@ -75,6 +75,8 @@ mod write;
 pub use local::LocalRouter;
 pub use options::{FieldPath, RouterOptions};
 pub use port::RouterPort;
+#[doc(hidden)]
+pub use refusal::quoted;
 pub use waiting::RouterStatus;
 
 #[doc(hidden)] // For `quorate status`.

@@ -126,3 +126,14 @@ pub(super) fn known_epoch(status: &Status) -> Option<Epoch> {
         _ => None,
     }
 }
+
+/// A name in a shell command: quoted if it contains anything but letters, digits and `@%+=:,./-_`.
+#[must_use]
+pub fn quoted(name: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "@%+=:,./-_".contains(letter);
+    if !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain) {
+        return name.to_owned();
+    }
+    let dashed = if name.starts_with('-') { "./" } else { "" };
+    format!("{dashed}'{}'", name.replace('\'', r"'\''"))
+}

@@ -116,16 +116,7 @@ pub fn change_reason(word: &str) -> String {
     phrase.to_owned()
 }
 
-/// A name in a shell command: quoted if it contains anything but letters, digits and `@%+=:,./-_`.
-#[must_use]
-pub fn quoted(name: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "@%+=:,./-_".contains(letter);
-    if !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain) {
-        return name.to_owned();
-    }
-    let dashed = if name.starts_with('-') { "./" } else { "" };
-    format!("{dashed}'{}'", name.replace('\'', r"'\''"))
-}
+pub use quorate_router::quoted;
 
 #[cfg(test)]
 mod tests {

@@ -279,7 +279,7 @@ async fn calls_that_no_node_can_answer_say_what_is_wrong() {
     let world = World::new(|_| {}).await;
     let get = |path: &'static str| world.client.get(path);
     let unknown = get("b").await;
-    assert!(unknown.as_ref().unwrap_err().message().contains("quorate repo add"), "{unknown:?}");
+    assert!(unknown.as_ref().unwrap_err().message().contains("quorate repo add b --reason"), "{unknown:?}");
     assert_eq!(refusal(unknown), reason(Code::NotFound, "REPOSITORY_NOT_FOUND"));
     let nameless = world.client.unary("Put", Request::new(Bytes::new())).await;
     assert!(nameless.as_ref().unwrap_err().message().contains("`quorate-path`"), "{nameless:?}");
