@@ -20,7 +20,7 @@ USER 10001:10001
 VOLUME /var/lib/quorate
 # Where a relative path begins, as in `sqlite:quorate.db`.
 WORKDIR /var/lib/quorate
-# `status` ends with 1 if a node is down. That is no fault of this container, and a restart would not help.
+# `status` exits with 1 if a node is down. That is no fault of this container, and a restart would not help.
 HEALTHCHECK --interval=30s --timeout=5s --start-period=60s \
   CMD ["/bin/sh", "-c", "quorate status >/dev/null 2>&1; test $? -le 1"]
 ENTRYPOINT ["/usr/bin/quorate"]

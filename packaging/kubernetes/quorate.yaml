@@ -142,7 +142,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 2
             failureThreshold: 2
-          # No limit of processor time: a throttled supervisor withholds its votes.
+          # No CPU limit: a throttled supervisor withholds its votes.
           resources:
             requests: {cpu: 250m, memory: 128Mi}
             limits: {memory: 512Mi}

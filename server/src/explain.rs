@@ -194,7 +194,9 @@ fn missing_copies(
                 )
             }
             (_, None) => return None,
-            (_, Some(Verdict::Healthy)) => format!("{storage} waits for a copy: quorate repo outdated --node {node}"),
+            (_, Some(Verdict::Healthy)) => {
+                format!("{storage} waits for a catch-up: quorate repo outdated --node {node}")
+            }
             (_, Some(_)) => format!("Start {storage}."),
         })
     };

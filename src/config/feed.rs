@@ -37,7 +37,7 @@ pub(super) const KEYS: &[Key<Draft>] = &[
         "feed.entries",
         Number(|draft| &mut draft.config.feed.entries, 0, 10_000_000),
         "Maximum number of repositories in each of two caches: up-to-date replicas (about 200 bytes each) and primaries \
-         (about 400 bytes each). 0: no caches and no change feed. Raise it if more repositories are used within minutes.",
+         (about 325 bytes each). 0: no caches and no change feed. Raise it if more repositories are used within minutes.",
     ),
     FileKey::new(
         "feed.failsafe_ttl",

@@ -231,7 +231,7 @@ pub struct FeedConfig {
     /// `database.session_pooled`, no notification arrives: changes are then polled, also if this is still true.
     pub listen: bool,
     /// Maximum number of repositories in each of two caches: up-to-date replicas (about 200 bytes each) and primaries
-    /// (about 400 bytes each). 0: no caches and no change feed. Default 100,000 (`praefect`: 0).
+    /// (about 325 bytes each). 0: no caches and no change feed. Default 100,000 (`praefect`: 0).
     pub entries: u32,
     /// While the database is down, cached primaries and cached up-to-date replicas are served for this long after the
     /// last successful feed check. Primaries served this way are marked `Source::Failsafe`. Default 60 s; at least

@@ -45,6 +45,14 @@ fn concurrent_callers_share_a_read_until_it_ends() {
 }
 
 #[test]
+fn the_same_path_in_two_virtual_storages_shares_no_read() {
+    let mut reads = InFlightReads::default();
+    let here = lead(&mut reads, &path("a"));
+    let there = lead(&mut reads, &Target::Path("other".parse().unwrap(), "a".parse().unwrap()));
+    assert!(reads.end(&here) && reads.end(&there));
+}
+
+#[test]
 fn any_change_may_concern_a_read_by_id() {
     let mut reads = InFlightReads::default();
     let (by_id, by_path) = (lead(&mut reads, &Target::Id(RepositoryId(1))), lead(&mut reads, &path("a")));

@@ -31,7 +31,7 @@ BEGIN
         ELSE (answer::jsonb || jsonb_build_object('notifications', collected::jsonb))::json END;
 END $$;
 COMMENT ON FUNCTION quorate_notify_later IS
-    'Adds the collected notifications, as pairs of channel and payload, to the answer of a write.';
+    'Adds the collected notifications, as pairs of channel and payload, to the result of a write.';
 
 CREATE OR REPLACE FUNCTION quorate_elected(about text) RETURNS text LANGUAGE plpgsql VOLATILE AS $$
 DECLARE

@@ -83,7 +83,7 @@ BEGIN
     RETURN json_build_object('outcome', 'done', 'generation', held.generation + 1, 'outdated', outdated);
 END $$;
 COMMENT ON FUNCTION quorate_write_record IS
-    'Acknowledges a write. `outdated` in the answer is the highest generation of a replica that lacks it.';
+    'Acknowledges a write. `outdated` in the result is the highest generation of a replica that lacks it.';
 
 CREATE OR REPLACE FUNCTION quorate_write_acknowledge(
     repository bigint, own_epoch bigint, own_primary text, acknowledged json, copies integer, configured integer

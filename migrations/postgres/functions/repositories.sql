@@ -19,7 +19,7 @@ BEGIN
     RETURN NULL;
 END $$;
 COMMENT ON FUNCTION quorate_fence IS
-    'NULL if the caller holds the current epoch, else the answer. The caller has locked the repository, so this holds until the commit.';
+    'NULL if the caller holds the current epoch, else the refusal. The caller has locked the repository, so this holds until the commit.';
 
 CREATE OR REPLACE FUNCTION quorate_end_marks(repository bigint, target text, ended replication_job_state) RETURNS void
 LANGUAGE plpgsql VOLATILE AS $$ BEGIN

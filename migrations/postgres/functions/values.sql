@@ -37,4 +37,4 @@ COMMENT ON FUNCTION quorate_key IS
 CREATE OR REPLACE FUNCTION quorate_refused(why text) RETURNS json LANGUAGE sql IMMUTABLE AS $$
     SELECT json_build_object('outcome', 'refused', 'why', why)
 $$;
-COMMENT ON FUNCTION quorate_refused IS 'The answer of a write that was refused.';
+COMMENT ON FUNCTION quorate_refused IS 'The result of a write that was refused.';

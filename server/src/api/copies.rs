@@ -1,4 +1,4 @@
-//! Replicas that wait for a copy, and copies that were made without a supervisor.
+//! Replicas that wait for a catch-up, and copies that were made without a supervisor.
 
 use super::{Api, Refusal, body::Received, target};
 use crate::{

@@ -1,10 +1,10 @@
-//! Replicas that wait for a copy, copies that were made without a supervisor, and replicas to remove.
+//! Replicas that wait for a catch-up, copies that were made without a supervisor, and replicas to remove.
 
 use super::Lookup;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A replica that waits for a copy.
+/// A replica that waits for a catch-up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct OutdatedReplica {

@@ -121,7 +121,7 @@ pub struct Problem {
     pub level: Level,
     /// What is wrong.
     pub text: String,
-    /// The command that shows or mends it.
+    /// The command that shows or fixes it.
     pub command: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! How many replicas wait for a copy, and what to do if nobody makes it.
+//! How many replicas wait for a catch-up, and what to do if nobody makes it.
 
 use super::status::problem;
 use crate::{
@@ -27,7 +27,7 @@ pub(super) fn waiting(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<Problem>
     if total == 0 {
         return Vec::new();
     }
-    let waits = count(total, "replica waits for a copy", "replicas wait for a copy");
+    let waits = count(total, "replica waits for a catch-up", "replicas wait for a catch-up");
     let failures = |node: &NodeId| {
         let is_of = |failure: &&ReplicationFailure| {
             failure.replica.target == node.storage && failure.replica.virtual_storage == node.virtual_storage

@@ -1,4 +1,4 @@
-//! Replicas that wait for a copy, and copies that were made without a supervisor.
+//! Replicas that wait for a catch-up, and copies that were made without a supervisor.
 
 use super::World;
 use actix_web::http::{Method, StatusCode};
@@ -98,7 +98,7 @@ async fn the_status_counts_waiting_replicas_and_says_what_to_do_without_the_node
     let transfer = move |replication| Box::pin(transfer(replication));
     world.supervisor.start_replication(Arc::new(transfer), ReplicationOptions::default()).await.unwrap();
     world.write("a.git", &["g1", "g2"]).await;
-    let text = "1 replica waits for a copy; node g3 has no node protocol: copy them and run `quorate repo copied REPO \
+    let text = "1 replica waits for a catch-up; node g3 has no node protocol: copy them and run `quorate repo copied REPO \
                 --node g3 --generation N`.";
     let says = |status: &Value, text: &str| {
         let problems = status["problems"].as_array().into_iter().flatten();

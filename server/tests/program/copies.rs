@@ -3,11 +3,11 @@
 use crate::process::{Cluster, PROGRAM, until};
 use std::{fs, thread};
 
-/// Waits until no replica waits for a copy, although the client writes all the time.
+/// Waits until no replica waits for a catch-up, although the client writes all the time.
 pub(crate) fn up_to_date(cluster: &Cluster) {
     until("all replicas are up to date", || {
         let (code, said, _) = cluster.ask(&["repo", "outdated"]);
-        code == 0 && said == "No replica waits for a copy.\n"
+        code == 0 && said == "No replica waits for a catch-up.\n"
     });
 }
 

@@ -101,7 +101,7 @@ impl Primaries {
 }
 
 impl Cache<Primaries> {
-    /// An empty cache for up to `capacity` repositories, about 400 bytes each. 0 disables it.
+    /// An empty cache for up to `capacity` repositories, about 325 bytes each. 0 disables it.
     #[must_use]
     pub fn new(capacity: usize, trust: CacheTtls, conditions: CacheConditions) -> Arc<Self> {
         let notifiers = (0..NOTIFIERS).map(|_| Notify::new()).collect();

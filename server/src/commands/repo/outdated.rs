@@ -35,7 +35,7 @@ impl Outdated {
                 (format!("copies?{}", query([("node", node)])), virtual_storage.map_or(all, |only| [only].into()));
             if pages::print(client, printer, &path, within, None, |replicas| rows(replicas, printer.output)).await? == 0
             {
-                printer.for_people("No replica waits for a copy.\n")?;
+                printer.for_people("No replica waits for a catch-up.\n")?;
             }
             Ok(Exit::Well)
         })

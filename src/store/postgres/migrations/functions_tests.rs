@@ -2,7 +2,7 @@ use super::*;
 use std::{collections::BTreeSet, fmt::Write, path::Path};
 
 /// The text that belongs to `VERSION`.
-const CHECKSUM: u64 = 4_584_976_981_972_160_536;
+const CHECKSUM: u64 = 2_200_771_745_081_320_445;
 
 fn folder() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations/postgres"))
