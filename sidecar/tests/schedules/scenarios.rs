@@ -112,14 +112,16 @@ fn a_late_failure_of_an_export_does_not_end_a_write() {
 
 #[test]
 fn a_replica_that_is_as_fast_as_the_primary_rejoins_between_long_writes() {
-    let mut world = cluster();
-    world.kill(2, false, ms(100));
-    world.completes(WRITE, ms(5_000)).unwrap();
-    world.database.copying_until[2] = world.now.after(ms(7_010));
-    world.run_for(ms(5_000));
-    world.completes(READ, ms(5_000)).unwrap();
-    (0..120).for_each(|_| _ = world.begin(write(500), ms(200_000)));
-    assert!(!world.is_in_sync(2) && world.run_until(ms(5_000), |world| world.is_in_sync(2)));
+    for seed in 0..10 {
+        let mut world = World::new(seed, 3, false, false);
+        recovers(&mut world);
+        world.kill(2, false, ms(100));
+        world.database.copying_until[2] = world.now.after(ms(7_000));
+        world.completes(WRITE, ms(5_000)).unwrap();
+        world.run_for(ms(5_000));
+        (0..120).for_each(|_| _ = world.begin(write(500), ms(200_000)));
+        assert!(!world.is_in_sync(2) && world.run_until(ms(5_000), |world| world.is_in_sync(2)), "{seed}");
+    }
 }
 
 #[test]
