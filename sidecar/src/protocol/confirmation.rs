@@ -22,11 +22,13 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_mi
 
 pub(super) type Peers = BTreeMap<Storage, Peer>;
 
-/// The replicas that must confirm, with the primary, and the write quorum.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Members {
-    pub(super) names: BTreeSet<Storage>,
-    pub(super) copies: usize,
+/// The replicas that must confirm.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Members {
+    /// With the primary.
+    pub names: BTreeSet<Storage>,
+    /// The write quorum.
+    pub copies: usize,
 }
 
 /// What happens when a position is confirmed.
@@ -71,8 +73,8 @@ pub(super) struct Confirmation<B> {
 }
 
 impl<B: Clone> Confirmation<B> {
-    pub(super) fn new(members: Option<Members>) -> Self {
-        let (round, waiters, expected, change, roll_call, retry_at) = Default::default();
+    pub(super) fn new(members: Option<Members>, round: u64) -> Self {
+        let (waiters, expected, change, roll_call, retry_at) = Default::default();
         Self { members, round, waiters, expected, change, roll_call, retry: RETRY, retry_at }
     }
 

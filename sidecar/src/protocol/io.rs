@@ -6,10 +6,11 @@ use quorate::rules::{
     ids::Storage,
     time::Timestamp,
 };
+use serde::{Deserialize, Serialize};
 use std::{ops::Range, time::Duration};
 
 /// What a replica keeps beside its log, and syncs to disk whenever it changes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durable {
     /// The latest election that it has seen.
     pub fence: Option<Claim>,
@@ -20,10 +21,15 @@ pub struct Durable {
     /// Whether the log may have records that are not on disk.
     pub is_unsynced: bool,
     /// The request table has every write since then that has not expired.
+    #[serde(with = "StoredTimestamp")]
     pub requests_since: Timestamp,
     /// The last generation that the database gave it. Supervisors correct a restored database by it.
     pub recorded: Option<(Epoch, Generation)>,
 }
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Timestamp")]
+struct StoredTimestamp(Duration);
 
 /// What a driver finds on disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,7 +45,7 @@ pub struct Stored {
 }
 
 /// The driver's name for a call in progress.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
 /// A call that needs the protocol. Each can end with [`Effect::Refuse`].
@@ -67,7 +73,7 @@ pub struct Write<B> {
 }
 
 /// What precedes the data of a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     /// The position of the data.
     pub position: Position,
@@ -177,7 +183,12 @@ pub enum Effect<B> {
     /// Look in the request table.
     FindRequest(RequestId),
     /// Call the service, and let it finish whatever the client does.
-    Execute(B),
+    Execute {
+        /// The request.
+        request: B,
+        /// Whether the primary has executed it already.
+        is_replay: bool,
+    },
     /// Call the service for this read.
     Read(CallId),
     /// Pass the oldest message that is held for this read on to its client.

@@ -171,7 +171,7 @@ impl<B: Clone> Local<B> {
     pub(super) fn execute(&mut self, step: &mut Step<B>, request: B, task: Task<B>) {
         self.mark_unsynced(step);
         step.emit(Effect::LogIntent);
-        step.emit(Effect::Execute(request));
+        step.emit(Effect::Execute { request, is_replay: matches!(task, Task::Replay(_)) });
         self.task = Some(task);
     }
 

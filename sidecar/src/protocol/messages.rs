@@ -5,10 +5,11 @@ use quorate::rules::{
     epoch::{Epoch, Era, FactsVersion, Generation},
     ids::Storage,
 };
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// An election, as the database recorded it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The fencing token.
     pub epoch: Epoch,
@@ -19,7 +20,7 @@ pub struct Claim {
 }
 
 /// What a router or a copier has read from the database.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// The election.
     pub claim: Claim,
@@ -32,7 +33,7 @@ pub struct Route {
 }
 
 /// One step of the log.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry<B> {
     /// The only position at which it can be applied.
     pub previous: Position,
@@ -43,7 +44,7 @@ pub struct Entry<B> {
 }
 
 /// A write to which the primary's service has responded.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Logged<B> {
     /// Its key in the request table.
     pub id: RequestId,
@@ -56,7 +57,7 @@ pub struct Logged<B> {
 }
 
 /// Lets a primary tell which of its messages a replica had received when it responded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Round {
     /// Random, so that no response to an earlier process counts.
     pub run: u64,
@@ -65,7 +66,7 @@ pub struct Round {
 }
 
 /// A message between two replicas. `E` stands for entries: their indexes when it is sent, and themselves when it arrives.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message<E> {
     /// The latest election that the sender knows.
     pub claim: Claim,
@@ -74,7 +75,7 @@ pub struct Message<E> {
 }
 
 /// The content of a [`Message`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind<E> {
     /// From a primary that takes over. The response is [`Kind::Tail`] or [`Kind::Status`].
     Recover {
@@ -135,7 +136,7 @@ impl<E> Message<E> {
 }
 
 /// A replica's report to its primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     /// The latest that it has received.
     pub round: Round,
@@ -154,7 +155,7 @@ pub struct Status {
 }
 
 /// A replica's own response to a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dissent {
     /// The write's entry.
     pub position: Position,

@@ -16,6 +16,8 @@
 //!
 //! `B` is the driver's handle of a request or response, which the protocol only passes on.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 mod backup;
 mod confirmation;
 mod io;
@@ -28,6 +30,7 @@ mod replica;
 mod requests;
 mod takeover;
 
+pub use confirmation::Members;
 pub use io::{Call, CallId, Durable, Effect, Executed, Input, Output, Refusal, SnapshotHeader, Stored, Write};
 pub use messages::{Claim, Dissent, Entry, Kind, Logged, Message, Reply, Request, RequestKind, Round, Route, Status};
 pub use position::{Doubt, History, Position, State};
@@ -39,4 +42,4 @@ use std::time::Duration;
 /// How much longer than the primary a replica may take before it is left behind.
 const GRACE: Duration = Duration::from_millis(200);
 /// Maximum number of entries that are on their way to one replica.
-const WINDOW: u64 = 256;
+pub const WINDOW: u64 = 256;

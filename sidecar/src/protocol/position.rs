@@ -1,9 +1,10 @@
 //! Positions in a repository's log, and what a replica can say about its own.
 
 use quorate::rules::epoch::Epoch;
+use serde::{Deserialize, Serialize};
 
 /// A place in the log. Two replicas at the same position have the same data. Later epochs sort last, then longer logs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     /// The epoch under which the last entry was written.
     pub epoch: Epoch,
@@ -14,7 +15,7 @@ pub struct Position {
 }
 
 /// The positions of a log, in the space of one position for each run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     start: Position,
     /// The last position of each run after `start`.
@@ -51,7 +52,7 @@ impl History {
     }
 
     /// Forgets the entries up to this index. Returns the new start, if it has moved.
-    pub(super) fn trim(&mut self, index: u64) -> Option<Position> {
+    pub fn trim(&mut self, index: u64) -> Option<Position> {
         self.start = self.at(index.min(self.head().index)).filter(|start| *start != self.start)?;
         self.ends.retain(|end| end.index > index);
         Some(self.start)
@@ -67,7 +68,7 @@ impl History {
 }
 
 /// Why a replica's data may not be what its log says. It ends with an import. The gravest sorts first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Doubt {
     /// As primary it gave a response that a majority contradicted.
     Outvoted,
@@ -78,7 +79,7 @@ pub enum Doubt {
 }
 
 /// What a replica has. The better source for the others sorts last.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum State {
     /// No log. The service may have data all the same, so two blank replicas are not equal.
     Blank,

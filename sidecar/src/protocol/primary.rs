@@ -2,8 +2,8 @@
 
 use super::{
     CallId, Doubt, Effect, Entry, Executed, Kind, Logged, Position, Refusal, Request, RequestKind, Round, Route,
-    SnapshotHeader, Status, Write,
-    confirmation::{Confirmation, Held, Members, Peers},
+    SnapshotHeader, Status, Suspended, Write,
+    confirmation::{Confirmation, Held, Peers},
     io::Step,
     local::{Local, Task},
     peer::{Mark, Peer, Trial, Wanted},
@@ -56,9 +56,13 @@ pub(super) struct Primary<B> {
 }
 
 impl<B: Clone> Primary<B> {
-    /// Without `members` it logs an empty entry: so every in-sync replica gets a position of this epoch.
-    pub(super) fn new(step: &mut Step<B>, local: &mut Local<B>, route: Route, members: Option<Members>) -> Self {
-        let (run, is_resumed, confirmation) = (local.new_id(), members.is_some(), Confirmation::new(members));
+    /// Unless it resumes, it logs an empty entry: so every in-sync replica gets a position of this epoch.
+    pub(super) fn new(step: &mut Step<B>, local: &mut Local<B>, route: Route, resumed: Option<Suspended>) -> Self {
+        let is_resumed = resumed.is_some();
+        let (run, confirmation) = match resumed {
+            Some(Suspended { members, round }) => (round.run, Confirmation::new(Some(members), round.number + 1)),
+            None => (local.new_id(), Confirmation::new(None, 0)),
+        };
         let mut primary = Self { route: route.clone(), confirmation, run, peers: Peers::new(), reads: BTreeMap::new() };
         primary.reroute(step.now, local, route);
         if let Some((previous, position)) = primary.next(local).filter(|_| !is_resumed) {
@@ -91,6 +95,10 @@ impl<B: Clone> Primary<B> {
         if let Some((peer, history)) = self.peers.get_mut(from).zip(local.certain()) {
             peer.asks_to_join(now, ticket, Trial { index: history.head().index, due: self.confirmation.due(now) });
         }
+    }
+
+    pub(super) fn round(&self) -> Round {
+        Round { run: self.run, number: self.confirmation.round }
     }
 
     pub(super) fn reads(&self) -> usize {
@@ -209,7 +217,7 @@ impl<B: Clone> Primary<B> {
 
     fn replicate(&mut self, step: &mut Step<B>, local: &Local<B>) {
         let (Some(history), claim) = (local.certain(), &self.route.claim) else { return };
-        let round = Round { run: self.run, number: self.confirmation.round };
+        let round = self.round();
         for (name, peer) in &mut self.peers {
             let wanted =
                 Wanted { round, record: self.confirmation.record(name), is_urgent: self.confirmation.is_waiting() };

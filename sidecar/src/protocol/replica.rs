@@ -1,7 +1,7 @@
 //! The state machine of one repository on one node: checks each input against the fence, and passes it to the current role.
 
 use super::{
-    Call, CallId, Claim, Doubt, Effect, Entry, Input, Kind, Message, Output, Refusal, Route, State, Stored,
+    Call, CallId, Claim, Doubt, Effect, Entry, Input, Kind, Message, Output, Refusal, Round, Route, State, Stored,
     backup::Backup,
     confirmation::Members,
     io::Step,
@@ -36,8 +36,10 @@ enum Role<B> {
 /// All that an idle primary needs in memory to go on without the database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Suspended {
-    members: Box<[Storage]>,
-    copies: usize,
+    /// Many repositories have the same ones.
+    pub members: Members,
+    /// Its last round. Going on with that run keeps the log's history short.
+    pub round: Round,
 }
 
 impl<B: Clone> Replica<B> {
@@ -71,8 +73,7 @@ impl<B: Clone> Replica<B> {
     pub fn suspend(&self) -> Option<Suspended> {
         match &self.role {
             Role::Primary(primary) => {
-                let Members { names, copies } = primary.confirmation.members.clone()?;
-                Some(Suspended { members: names.into_iter().collect(), copies })
+                Some(Suspended { members: primary.confirmation.members.clone()?, round: primary.round() })
             }
             Role::Suspended(suspended) => Some(suspended.clone()),
             Role::Backup(_) | Role::Takeover(_) => None,
@@ -190,9 +191,9 @@ impl<B: Clone> Replica<B> {
             Role::Primary(primary) if primary.route.version >= route.version => {}
             Role::Takeover(takeover) => takeover.route = route,
             Role::Primary(primary) => primary.reroute(step.now, &self.local, route),
-            Role::Suspended(Suspended { members, copies }) => {
-                let members = Members { names: members.iter().cloned().collect(), copies: *copies };
-                self.role = Role::Primary(Box::new(Primary::new(step, &mut self.local, route, Some(members))));
+            Role::Suspended(suspended) => {
+                let suspended = Some(suspended.clone());
+                self.role = Role::Primary(Box::new(Primary::new(step, &mut self.local, route, suspended)));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Exactly-once writes: each replica keeps the responses of recent writes by request id, in the request table.
 
 use quorate::rules::time::Timestamp;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// How long the driver keeps a row of the request table, at least.
@@ -11,7 +12,7 @@ pub const TRANSIT_MAX: Duration = Duration::from_secs(10);
 const CRASHES_MAX: u8 = 2;
 
 /// Names a write in all its attempts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId(pub u128);
 
 /// What is known about the earlier attempts of a write, if one of them may have been applied.

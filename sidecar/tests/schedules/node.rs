@@ -200,7 +200,7 @@ impl World {
                 let row = disk.table.get(&id).cloned();
                 self.later(node, Duration::from_micros(50), move |world| world.handle(node, Input::Found(row)));
             }
-            Effect::Execute(request) => self.execute(node, request),
+            Effect::Execute { request, .. } => self.execute(node, request),
             Effect::Read(call) => self.read(node, call, ms(3)),
             Effect::Release(call) => self.release(node, call),
             Effect::Respond(call, Body::Response { is_ok, seen }) => {

@@ -7,7 +7,7 @@ use crate::{
     service::Method,
     world::{World, ms},
 };
-use quorate_sidecar::protocol::{CallId, Input, State, Suspended};
+use quorate_sidecar::protocol::{CallId, Input, State};
 
 fn write(takes: u64) -> Wish {
     Wish::Write { method: Method::Append, takes: ms(takes) }
@@ -122,9 +122,4 @@ fn a_replica_that_is_as_fast_as_the_primary_rejoins_between_long_writes() {
         (0..120).for_each(|_| _ = world.begin(write(500), ms(200_000)));
         assert!(!world.is_in_sync(2) && world.run_until(ms(5_000), |world| world.is_in_sync(2)), "{seed}");
     }
-}
-
-#[test]
-fn an_idle_primary_keeps_three_words_beside_the_names_of_its_members() {
-    assert!(size_of::<Option<Suspended>>() <= 3 * size_of::<usize>());
 }

@@ -1,0 +1,327 @@
+//! The task of one repository: feeds events to its [`Replica`], and carries out the effects. It decides nothing.
+
+use crate::{
+    engine::{Error, Shared},
+    link::{Buffered, Link},
+    payload::Payload,
+    protocol::{Call, CallId, Effect, Entry, Input, Message, Refusal, Replica, SnapshotHeader, Suspended},
+    service, snapshot,
+    store::{self, Head, Responses, Store, Trim},
+};
+use quorate::rules::{ids::Storage, time::Timestamp};
+use std::{collections::HashMap, io, ops::Range, sync::Arc, time::Duration};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    task::{AbortHandle, JoinSet},
+    time::timeout,
+};
+
+/// How long an idle repository keeps its task.
+const LINGER: Duration = Duration::from_millis(500);
+/// Maximum number of messages from other nodes in a mailbox. Each other event answers an effect or belongs to a call.
+const MESSAGES_MAX: usize = 1_024;
+/// A repository that sends a larger message gets a stream of its own, so that it delays no other.
+const SHARED_BYTES_MAX: u64 = 256 * 1_024;
+
+pub(crate) fn random() -> u64 {
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    high ^ low
+}
+
+pub(crate) enum Event {
+    Input(Input<Payload>),
+    Message {
+        input: Input<Payload>,
+        _permit: OwnedSemaphorePermit,
+    },
+    Call(CallId, Call<Payload>, mpsc::UnboundedSender<Result<Notice, Error>>),
+    Fetched(u64, Option<(SnapshotHeader, Buffered)>),
+    Trim(Trim),
+    /// The sender is dropped when the replica knows.
+    NewEra(mpsc::Sender<()>),
+}
+
+/// What a caller is told.
+pub(crate) enum Notice {
+    /// The read may begin, its message may pass, or the replica has caught up.
+    Proceed,
+    Response(Payload),
+    /// Writes go on when `pause` is dropped.
+    Export {
+        header: SnapshotHeader,
+        responses: Responses,
+        pause: OnDrop,
+    },
+}
+
+#[derive(Clone)]
+pub(crate) struct Mailbox {
+    events: mpsc::UnboundedSender<Event>,
+    messages: Arc<Semaphore>,
+}
+
+/// Posts an input when it is dropped.
+pub(crate) struct OnDrop(Mailbox, Option<Box<Input<Payload>>>);
+
+impl Drop for OnDrop {
+    fn drop(&mut self) {
+        self.1.take().into_iter().for_each(|input| self.0.input(*input));
+    }
+}
+
+/// A call in progress, which ends when this is dropped.
+pub(crate) struct Caller {
+    id: CallId,
+    notices: mpsc::UnboundedReceiver<Result<Notice, Error>>,
+    ended: OnDrop,
+}
+
+impl Caller {
+    pub(crate) async fn next(&mut self) -> Result<Notice, Error> {
+        self.notices.recv().await.unwrap_or(Err(Error::Refused(Refusal::Interrupted)))
+    }
+
+    /// Waits until what the read has got from the service may leave.
+    pub(crate) async fn confirm(&mut self) -> Result<(), Error> {
+        self.ended.0.input(Input::Seen(self.id));
+        self.next().await.map(drop)
+    }
+}
+
+impl Mailbox {
+    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<Event>) {
+        let (events, receiver) = mpsc::unbounded_channel();
+        (Self { events, messages: Arc::new(Semaphore::new(MESSAGES_MAX)) }, receiver)
+    }
+
+    pub(crate) fn post(&self, event: Event) {
+        // If the task has failed, callers learn it from their closed channel.
+        let _ = self.events.send(event);
+    }
+
+    pub(crate) fn input(&self, input: Input<Payload>) {
+        self.post(Event::Input(input));
+    }
+
+    pub(crate) fn message(&self, from: Storage, message: Message<Vec<Entry<Payload>>>) {
+        if let Ok(_permit) = Arc::clone(&self.messages).try_acquire_owned() {
+            self.post(Event::Message { input: Input::Message(from, message), _permit });
+        }
+    }
+
+    pub(crate) fn call(self, call: Call<Payload>) -> Caller {
+        let (id, (sender, notices)) = (CallId(random()), mpsc::unbounded_channel());
+        self.post(Event::Call(id, call, sender));
+        Caller { id, notices, ended: OnDrop(self, Some(Box::new(Input::Ended(id)))) }
+    }
+}
+
+enum Snapshot {
+    Fetching(AbortHandle),
+    Arrived(Buffered),
+}
+
+struct Driver {
+    shared: Arc<Shared>,
+    path: Arc<str>,
+    mailbox: Mailbox,
+    head: Head,
+    callers: HashMap<CallId, mpsc::UnboundedSender<Result<Notice, Error>>>,
+    snapshots: HashMap<u64, Snapshot>,
+    own_links: HashMap<Storage, Link>,
+    /// What the service is doing.
+    work: JoinSet<Input<Payload>>,
+    fetches: JoinSet<()>,
+}
+
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    path: Arc<str>,
+    suspended: Option<Suspended>,
+    mailbox: Mailbox,
+    mut events: mpsc::UnboundedReceiver<Event>,
+) {
+    let (head, callers, snapshots, own_links, work, fetches) = Default::default();
+    let mut driver = Driver { shared, path, mailbox, head, callers, snapshots, own_links, work, fetches };
+    let Err(error) = driver.serve(suspended, &mut events).await else { return };
+    tracing::error!(%error, path = &*driver.path, "the log of a repository has failed");
+    let waiting = std::iter::from_fn(|| events.try_recv().ok());
+    let waiting = waiting.filter_map(|event| if let Event::Call(.., caller) = event { Some(caller) } else { None });
+    let error = Arc::new(error);
+    waiting
+        .chain(driver.callers.drain().map(|(_, caller)| caller))
+        .for_each(|caller| _ = caller.send(Err(Error::Log(Arc::clone(&error)))));
+    // The next task must not call the service beside this one.
+    while driver.work.join_next().await.is_some() {}
+    driver.shared.repositories.retire(&driver.path, None, || true);
+}
+
+impl Driver {
+    async fn serve(
+        &mut self,
+        suspended: Option<Suspended>,
+        events: &mut mpsc::UnboundedReceiver<Event>,
+    ) -> io::Result<()> {
+        let stored;
+        (self.head, stored) = self.on_disk(|store, path, _| store.load(path)).await?;
+        let mut replica = Replica::open(self.shared.name.clone(), stored, random(), suspended);
+        let mut wake: Option<Timestamp> = None;
+        loop {
+            let next = async {
+                tokio::select! {
+                    biased;
+                    Some(done) = self.work.join_next() => done.map(|input| Some(Event::Input(input))),
+                    event = events.recv() => Ok(event),
+                }
+            };
+            let input = match timeout(wake.map_or(LINGER, |wake| wake.since(self.shared.now())), next).await {
+                Ok(event) => event?.and_then(|event| self.accept(event)),
+                Err(_) if wake.is_some() => Some((Input::Timer, None)),
+                Err(_) => {
+                    // The table and this task have one sender each.
+                    let may_end = || replica.is_idle() && events.is_empty() && events.sender_strong_count() == 2;
+                    if self.shared.repositories.retire(&self.path, replica.suspend(), may_end) {
+                        return Ok(());
+                    }
+                    None
+                }
+            };
+            let Some((input, _told)) = input else { continue };
+            let mut next = Some(input);
+            while let Some(input) = next.take() {
+                let output = replica.handle(self.shared.now(), input);
+                wake = output.wake;
+                for effect in output.effects {
+                    next = self.carry_out(effect).await?.or(next);
+                }
+            }
+        }
+    }
+
+    /// The input for an event, with what is to be dropped after it.
+    fn accept(&mut self, event: Event) -> Option<(Input<Payload>, Option<mpsc::Sender<()>>)> {
+        let input = match event {
+            Event::Input(Input::Ended(call)) => self.callers.remove(&call).map(|_| Input::Ended(call))?,
+            Event::Input(input) | Event::Message { input, .. } => input,
+            Event::Call(id, call, caller) => {
+                self.callers.insert(id, caller);
+                Input::Call(id, call)
+            }
+            Event::Fetched(ticket, fetched) => {
+                while self.fetches.try_join_next().is_some() {}
+                self.snapshots.remove(&ticket)?;
+                let (header, stream) = fetched.unzip();
+                self.snapshots.extend(stream.map(|stream| (ticket, Snapshot::Arrived(stream))));
+                Input::Snapshot(ticket, header)
+            }
+            Event::Trim(Trim { log, expired, excess }) => {
+                (log == self.head.log).then_some(Input::Trim { expired, excess })?
+            }
+            Event::NewEra(told) => return Some((Input::NewEra, Some(told))),
+        };
+        Some((input, None))
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&Store, &str, &mut Head) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (path, mut head) = (Arc::clone(&self.path), std::mem::take(&mut self.head));
+        let done;
+        (done, self.head) = self.shared.blocking(move |store| Ok((work(store, &path, &mut head)?, head))).await?;
+        Ok(done)
+    }
+
+    fn tell(&mut self, call: CallId, notice: Notice) {
+        if let Some(caller) = self.callers.get(&call) {
+            let _ = caller.send(Ok(notice));
+        }
+    }
+
+    fn finish(&mut self, call: CallId, result: Result<Notice, Error>) {
+        if let Some(caller) = self.callers.remove(&call) {
+            let _ = caller.send(result);
+        }
+    }
+
+    /// Returns the effect's result if that is known at once.
+    async fn carry_out(&mut self, effect: Effect<Payload>) -> io::Result<Option<Input<Payload>>> {
+        let (shared, path, now) = (Arc::clone(&self.shared), Arc::clone(&self.path), self.shared.now());
+        match effect {
+            Effect::Persist(durable) => self.on_disk(move |store, path, _| store.persist(path, &durable)).await?,
+            Effect::LogIntent => self.on_disk(|store, path, head| store.set_intent(path, head, true)).await?,
+            Effect::DropIntent => self.on_disk(|store, path, head| store.set_intent(path, head, false)).await?,
+            Effect::LogEntry(entry) => {
+                self.on_disk(move |store, path, head| store.append(path, head, now, entry)).await?
+            }
+            Effect::ResetLog { start, snapshot } => {
+                // A snapshot's ticket is random, and has served as the number of the log while its rows were stored.
+                let log = snapshot.unwrap_or_else(random);
+                self.on_disk(move |store, path, head| store.reset(path, head, log, start)).await?;
+            }
+            Effect::TrimLog(start) => self.on_disk(move |store, path, head| store.trim(path, head, start)).await?,
+            Effect::FindRequest(id) => {
+                return Ok(Some(Input::Found(self.on_disk(move |store, _, head| store.response(head.log, id)).await?)));
+            }
+            Effect::Execute { request, is_replay } => {
+                self.work.spawn(async move { Input::Executed(service::execute(&shared, &request, is_replay).await) });
+            }
+            Effect::Read(call) | Effect::Release(call) => self.tell(call, Notice::Proceed),
+            Effect::Respond(call, response) => self.finish(call, Ok(Notice::Response(response))),
+            Effect::CaughtUp(call) => self.finish(call, Ok(Notice::Proceed)),
+            Effect::Refuse(call, why) => self.finish(call, Err(Error::Refused(why))),
+            Effect::Export(call, header) => {
+                let pause = OnDrop(self.mailbox.clone(), Some(Box::new(Input::ExportFixed(call))));
+                self.finish(
+                    call,
+                    Ok(Notice::Export { header, responses: shared.store.responses(self.head.log), pause }),
+                );
+            }
+            Effect::FetchSnapshot(ticket, claim) => {
+                let mailbox = self.mailbox.clone();
+                let fetching = self.fetches.spawn(async move {
+                    let fetched = snapshot::fetch(&shared, &path, claim).await;
+                    mailbox.post(Event::Fetched(ticket, fetched.ok()));
+                });
+                self.snapshots.insert(ticket, Snapshot::Fetching(fetching));
+            }
+            Effect::DropSnapshot(ticket) => {
+                if let Some(Snapshot::Fetching(fetching)) = self.snapshots.remove(&ticket) {
+                    fetching.abort();
+                }
+            }
+            Effect::Import(ticket) => {
+                let Some(Snapshot::Arrived(stream)) = self.snapshots.remove(&ticket) else {
+                    return Ok(Some(Input::Imported(false)));
+                };
+                self.work.spawn(async move {
+                    let imported = snapshot::import(&shared, &path, ticket, stream).await;
+                    Input::Imported(
+                        imported
+                            .inspect_err(|error| tracing::warn!(%error, path = &*path, "an import has failed"))
+                            .is_ok(),
+                    )
+                });
+            }
+            Effect::Send(to, message) => self.send(to, message).await?,
+            // The protocol asks again.
+            Effect::Ask(request) => _ = shared.supervisors.try_send((path, request)),
+        }
+        Ok(None)
+    }
+
+    async fn send(&mut self, to: Storage, message: Message<Range<u64>>) -> io::Result<()> {
+        let (mut indexes, mut entries) = (0..0, Vec::new());
+        let message = message.map(|of_message| indexes = of_message);
+        if !indexes.is_empty() {
+            entries = self.on_disk(|store, _, head| store.entries(head.log, indexes)).await?;
+        }
+        if entries.iter().map(store::size).sum::<u64>() > SHARED_BYTES_MAX && !self.own_links.contains_key(&to) {
+            self.own_links.insert(to.clone(), Link::to(&self.shared, to.clone()));
+        }
+        // Later messages take the same way, or they would overtake the large one.
+        let link = self.own_links.get(&to).cloned().unwrap_or_else(|| self.shared.link(to));
+        link.send((Arc::clone(&self.path), message.map(|()| entries)));
+        Ok(())
+    }
+}

@@ -1,0 +1,131 @@
+//! Carries messages to another engine. The protocol survives their loss, so a link drops what it cannot send.
+
+use crate::{
+    engine::Shared,
+    payload::Payload,
+    protocol::{Entry, Message, WINDOW},
+    store::payloads,
+    wire::{self, Hello},
+};
+use futures_util::future::BoxFuture;
+use quorate::rules::{backoff::Backoff, ids::Storage};
+use std::{io, sync::Arc, time::Duration};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream},
+    sync::mpsc,
+    time::{Instant, timeout},
+};
+
+const QUEUE_MAX: usize = 4_096;
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
+
+/// A reliable byte stream in both directions.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Opens streams to other engines, which pass them to [`Engine::accept`](crate::Engine::accept).
+pub trait Network: Send + Sync + 'static {
+    /// The stream must be authenticated, and must fail when its other end has gone silent.
+    fn connect(&self, to: &Storage) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
+}
+
+pub(crate) type Buffered = BufStream<Box<dyn Stream>>;
+type Outgoing = (Arc<str>, Message<Vec<Entry<Payload>>>);
+
+pub(crate) async fn open(shared: &Shared, to: &Storage, hello: &Hello) -> io::Result<Buffered> {
+    let mut stream = BufStream::new(timeout(CONNECT_WITHIN, shared.network.connect(to)).await??);
+    wire::write(&mut stream, hello).await?;
+    stream.flush().await?;
+    Ok(stream)
+}
+
+/// One stream, opened when it is needed. It closes with the last clone.
+#[derive(Clone)]
+pub(crate) struct Link(mpsc::Sender<Outgoing>);
+
+impl Link {
+    pub(crate) fn to(shared: &Arc<Shared>, peer: Storage) -> Self {
+        let (sender, queue) = mpsc::channel(QUEUE_MAX);
+        shared.spawn(run(Arc::clone(shared), peer, queue));
+        Self(sender)
+    }
+
+    pub(crate) fn send(&self, message: Outgoing) {
+        let _ = self.0.try_send(message);
+    }
+}
+
+async fn run(shared: Arc<Shared>, peer: Storage, mut queue: mpsc::Receiver<Outgoing>) {
+    let (mut backoff, mut retry_at) = (RECONNECT, Instant::now());
+    while let Some(first) = queue.recv().await {
+        let path = Arc::clone(&first.0);
+        if Instant::now() >= retry_at {
+            let began = Instant::now();
+            if let Ok(stream) = open(&shared, &peer, &Hello::Messages { from: shared.name.clone() }).await {
+                let Err(error) = pump(stream, first, &mut queue).await else { return };
+                tracing::debug!(%error, node = peer.as_str(), "a stream to a replica has ended");
+                shared.repositories.disconnected(None, &peer);
+                if began.elapsed() > CONNECT_WITHIN {
+                    backoff.reset();
+                }
+            }
+            retry_at = Instant::now() + backoff.pause();
+        }
+        shared.repositories.disconnected(Some(&path), &peer);
+    }
+}
+
+/// Messages that are queued meanwhile share a flush.
+async fn pump(mut stream: Buffered, mut next: Outgoing, queue: &mut mpsc::Receiver<Outgoing>) -> io::Result<()> {
+    loop {
+        let (path, message) = next;
+        let mut entries = Vec::new();
+        let message = message.map(|of_message| {
+            entries = of_message;
+            entries.len() as u64
+        });
+        wire::write(&mut stream, &(&*path, message)).await?;
+        for mut entry in entries {
+            wire::write(&mut stream, &entry).await?;
+            for payload in payloads(&mut entry) {
+                wire::write_body(&mut stream, payload).await?;
+            }
+        }
+        if queue.is_empty() {
+            stream.flush().await?;
+        }
+        next = tokio::select! {
+            biased;
+            next = queue.recv() => match next {
+                Some(next) => next,
+                None => return stream.shutdown().await,
+            },
+            _ = stream.read_u8() => return Err(io::ErrorKind::ConnectionReset.into()),
+        };
+    }
+}
+
+/// Passes the messages of a stream to their repositories, until it fails or ends.
+pub(crate) async fn receive(shared: &Arc<Shared>, from: Storage, mut stream: Buffered) -> io::Result<()> {
+    loop {
+        let (path, message): (String, Message<u64>) = match wire::read(&mut stream).await {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
+            frame => frame?,
+        };
+        let (mut count, mut entries) = (0, Vec::new());
+        let message = message.map(|of_message| count = of_message);
+        if count > WINDOW {
+            return Err(wire::invalid(format!("a message has {count} entries, and {WINDOW} are allowed")));
+        }
+        for _ in 0..count {
+            let mut entry = wire::read(&mut stream).await?;
+            for payload in payloads(&mut entry) {
+                wire::read_body(&mut stream, &shared.store.spool, payload).await?;
+            }
+            entries.push(entry);
+        }
+        shared.repositories.mailbox(shared, &path).message(from.clone(), message.map(|()| entries));
+    }
+}

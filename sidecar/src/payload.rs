@@ -1,0 +1,202 @@
+//! A complete request or response. A large body is a file, so that memory does not grow with the size of a write.
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody, combinators::UnsyncBoxBody};
+use serde::{Deserialize, Serialize};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::{
+    fs::File,
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+};
+use tower::BoxError;
+use xxhash_rust::xxh3::Xxh3;
+
+/// Bodies up to this size stay in memory, and are stored inside their log entry.
+const INLINE_MAX: usize = 64 * 1_024;
+/// The size of the pieces in which files are read.
+pub(crate) const CHUNK: usize = 256 * 1_024;
+
+/// The body of a request or response.
+pub type Body = UnsyncBoxBody<Bytes, BoxError>;
+
+/// Has no `Debug`, because metadata holds credentials.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Payload {
+    /// Empty in a response.
+    pub(crate) method: String,
+    pub(crate) headers: Metadata,
+    pub(crate) trailers: Option<Metadata>,
+    pub(crate) length: u64,
+    /// `None`: the body is in `file`, which is stored and sent beside the rest.
+    inline: Option<Bytes>,
+    #[serde(skip)]
+    pub(crate) file: Option<Arc<SpoolFile>>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Metadata(Vec<(String, Bytes)>);
+
+impl From<&HeaderMap> for Metadata {
+    fn from(headers: &HeaderMap) -> Self {
+        Self(headers.iter().map(|(key, value)| (key.to_string(), Bytes::copy_from_slice(value.as_bytes()))).collect())
+    }
+}
+
+impl Metadata {
+    pub(crate) fn headers(&self) -> HeaderMap {
+        let header = |(key, value): &(String, Bytes)| {
+            HeaderName::try_from(key).ok().zip(HeaderValue::from_maybe_shared(value.clone()).ok())
+        };
+        self.0.iter().filter_map(header).collect()
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&[u8]> {
+        self.0.iter().find(|(known, _)| known == key).map(|(_, value)| &value[..])
+    }
+
+    fn size(&self) -> usize {
+        self.0.iter().map(|(key, value)| key.len() + value.len()).sum()
+    }
+}
+
+impl Payload {
+    pub(crate) fn needs_file(&self) -> bool {
+        self.inline.is_none()
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.length + (self.headers.size() + self.trailers.as_ref().map_or(0, Metadata::size)) as u64
+    }
+
+    pub(crate) fn body(&self) -> Body {
+        let inline = self.inline.clone().filter(|bytes| !bytes.is_empty()).map(Ok);
+        let file = stream::iter(self.file.clone()).flat_map(|file| file.chunks());
+        let trailers = self.trailers.as_ref().map(|trailers| Ok(Frame::trailers(trailers.headers())));
+        if inline.is_none() && self.file.is_none() && trailers.is_none() {
+            // gRPC wants a response without messages and trailers to end with its headers.
+            return Body::default();
+        }
+        let data = stream::iter(inline).chain(file).map_ok(Frame::data).map_err(BoxError::from);
+        Body::new(StreamBody::new(data.chain(stream::iter(trailers))))
+    }
+}
+
+/// A name in the spool directory, which is removed with this value. The log keeps a body by a hard link.
+pub(crate) struct SpoolFile(PathBuf);
+
+impl SpoolFile {
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(crate) fn chunks(self: Arc<Self>) -> impl futures_util::Stream<Item = io::Result<Bytes>> {
+        stream::try_unfold((self, None), async |(name, file)| {
+            let mut file = match file {
+                Some(file) => file,
+                None => File::open(name.path()).await?,
+            };
+            let mut chunk = BytesMut::with_capacity(CHUNK);
+            Ok((file.read_buf(&mut chunk).await? > 0).then(|| (chunk.freeze(), (name, Some(file)))))
+        })
+    }
+}
+
+impl Drop for SpoolFile {
+    fn drop(&mut self) {
+        // The next start removes what is left.
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// Why a body was not received.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Incomplete {
+    #[error("the stream broke off: {0}")]
+    Broken(BoxError),
+    #[error("the body is larger than `write_bytes_max`")]
+    TooLarge,
+    #[error("the body cannot be spooled: {0}")]
+    Disk(io::Error),
+}
+
+pub(crate) struct Spool(PathBuf);
+
+impl Spool {
+    /// Empties the directory.
+    pub(crate) fn open(directory: PathBuf) -> io::Result<Self> {
+        if directory.exists() {
+            fs::remove_dir_all(&directory)?;
+        }
+        fs::create_dir(&directory)?;
+        Ok(Self(directory))
+    }
+
+    pub(crate) fn new_name(&self) -> SpoolFile {
+        SpoolFile(self.0.join(uuid::Uuid::new_v4().simple().to_string()))
+    }
+
+    /// Reads a body to its end. Returns it with the digest of its bytes.
+    pub(crate) async fn receive(
+        &self,
+        headers: &HeaderMap,
+        mut body: Body,
+        limit: u64,
+    ) -> Result<(Payload, u64), Incomplete> {
+        let mut payload = Payload { headers: headers.into(), ..Payload::default() };
+        let (mut buffer, mut file, mut digest) = (Vec::new(), None, Xxh3::new());
+        while let Some(frame) = body.frame().await {
+            match frame.map_err(Incomplete::Broken)?.into_data() {
+                Ok(data) => {
+                    payload.length += data.len() as u64;
+                    digest.update(&data);
+                    buffer.extend_from_slice(&data);
+                }
+                Err(frame) => payload.trailers = frame.trailers_ref().map(Metadata::from),
+            }
+            if payload.length > limit {
+                return Err(Incomplete::TooLarge);
+            } else if buffer.len() > INLINE_MAX {
+                self.spill(&mut file, &mut buffer).await.map_err(Incomplete::Disk)?;
+            }
+        }
+        match file {
+            None => payload.inline = Some(buffer.into()),
+            Some((name, mut file)) => {
+                file.write_all(&buffer).await.map_err(Incomplete::Disk)?;
+                finish(file).await.map_err(Incomplete::Disk)?;
+                payload.file = Some(Arc::new(name));
+            }
+        }
+        Ok((payload, digest.digest()))
+    }
+
+    async fn spill(&self, file: &mut Option<(SpoolFile, File)>, buffer: &mut Vec<u8>) -> io::Result<()> {
+        let (_, file) = match file {
+            Some(open) => open,
+            None => file.insert(self.create().await?),
+        };
+        file.write_all(buffer).await?;
+        buffer.clear();
+        Ok(())
+    }
+
+    pub(crate) async fn create(&self) -> io::Result<(SpoolFile, File)> {
+        let name = self.new_name();
+        let file = File::create_new(name.path()).await?;
+        Ok((name, file))
+    }
+}
+
+/// Syncs a body at once, so that syncing the log does not have to find it.
+pub(crate) async fn finish(mut file: File) -> io::Result<()> {
+    // Only `flush` reports the error of the last write.
+    file.flush().await?;
+    file.sync_data().await
+}

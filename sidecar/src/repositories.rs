@@ -1,0 +1,86 @@
+//! A repository has a task only while something happens to it. An idle one keeps a few words if it is primary here, and else nothing.
+
+use crate::{
+    driver::{self, Event, Mailbox},
+    engine::Shared,
+    protocol::{Input, Members, Round, Suspended},
+};
+use quorate::rules::ids::Storage;
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+#[derive(Default)]
+pub(crate) struct Repositories(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    active: HashMap<Arc<str>, Mailbox>,
+    idle: HashMap<Arc<str>, (Arc<Members>, Round)>,
+    /// Each set of members once.
+    members: HashSet<Arc<Members>>,
+}
+
+impl Repositories {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts the repository's task if it has none. The task does not end while a clone of the result exists.
+    pub(crate) fn mailbox(&self, shared: &Arc<Shared>, path: &str) -> Mailbox {
+        let mut table = self.table();
+        if let Some(mailbox) = table.active.get(path) {
+            return mailbox.clone();
+        }
+        let suspended =
+            table.idle.remove(path).map(|(members, round)| Suspended { members: Members::clone(&members), round });
+        let (path, (mailbox, events)) = (Arc::<str>::from(path), Mailbox::new());
+        table.active.insert(Arc::clone(&path), mailbox.clone());
+        shared.spawn(driver::run(Arc::clone(shared), path, suspended, mailbox.clone(), events));
+        mailbox
+    }
+
+    /// Takes a task out of the table if `may_end`, which is asked while no one can get its mailbox.
+    pub(crate) fn retire(&self, path: &Arc<str>, suspended: Option<Suspended>, may_end: impl FnOnce() -> bool) -> bool {
+        let mut table = self.table();
+        if !may_end() {
+            return false;
+        }
+        table.active.remove(path);
+        if table.active.capacity() > 4 * table.active.len().max(64) {
+            table.active.shrink_to_fit();
+        }
+        if let Some(Suspended { members, round }) = suspended {
+            let members = table.members.get(&members).cloned().unwrap_or_else(|| Arc::new(members));
+            table.members.insert(Arc::clone(&members));
+            table.idle.insert(Arc::clone(path), (members, round));
+        }
+        true
+    }
+
+    /// Tells this repository, or all that have a task.
+    pub(crate) fn disconnected(&self, path: Option<&str>, peer: &Storage) {
+        let (table, tell) = (self.table(), |mailbox: &Mailbox| mailbox.input(Input::Disconnected(peer.clone())));
+        match path {
+            Some(path) => table.active.get(path).into_iter().for_each(tell),
+            None => table.active.values().for_each(tell),
+        }
+    }
+
+    /// Returns when no primary relies on its members any more.
+    pub(crate) async fn new_era(&self) {
+        let (done, mut all_done) = tokio::sync::mpsc::channel::<()>(1);
+        {
+            let mut table = self.table();
+            (table.idle, table.members) = Default::default();
+            table.active.values().for_each(|mailbox| mailbox.post(Event::NewEra(done.clone())));
+        }
+        drop(done);
+        all_done.recv().await;
+    }
+
+    pub(crate) fn active(&self) -> usize {
+        self.table().active.len()
+    }
+}

@@ -1,0 +1,64 @@
+//! Calls the service for a write, and says what that has done to its data.
+
+use crate::{
+    engine::Shared,
+    payload::{Body, Incomplete, Payload},
+    protocol::Executed,
+};
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response};
+use http_body_util::BodyExt as _;
+use tokio::time::timeout;
+use tower::{BoxError, Service as _, ServiceExt as _, util::BoxCloneSyncService};
+
+pub(crate) type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
+
+pub(crate) fn boxed<S, B>(service: S) -> Service
+where
+    S: tower::Service<Request<Body>, Response = Response<B>, Error: Into<BoxError>, Future: Send>
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let boxed_body = |response: Response<B>| response.map(|body| Body::new(body.map_err(Into::into)));
+    BoxCloneSyncService::new(service.map_response(boxed_body).map_err(Into::into))
+}
+
+/// The service, once it can take a call.
+pub(crate) async fn ready(shared: &Shared) -> Option<Service> {
+    timeout(shared.options.ready_timeout, shared.service.clone().ready_oneshot()).await.ok()?.ok()
+}
+
+pub(crate) async fn execute(shared: &Shared, write: &Payload, is_replay: bool) -> Executed<Payload> {
+    let (Ok(uri), Some(mut service)) = (write.method.parse(), ready(shared).await) else { return Executed::NotSent };
+    let mut request = Request::new(write.body());
+    (*request.method_mut(), *request.version_mut()) = (http::Method::POST, http::Version::HTTP_2);
+    (*request.uri_mut(), *request.headers_mut()) = (uri, write.headers.headers());
+    request
+        .headers_mut()
+        .insert("quorate-role", HeaderValue::from_static(if is_replay { "replica" } else { "primary" }));
+    let responded = async {
+        let (head, body) = service.call(request).await.map_err(Incomplete::Broken)?.into_parts();
+        shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await
+    };
+    let (response, digest) = match timeout(shared.options.write_timeout, responded).await {
+        Ok(Ok(received)) => received,
+        Ok(Err(why)) => return crashed(write, &why.to_string()),
+        Err(_) => return crashed(write, &format!("no response within {:?}", shared.options.write_timeout)),
+    };
+    match response.trailers.as_ref().unwrap_or(&response.headers).get("grpc-status") {
+        Some(b"0") if shared.options.volatile_methods.contains(&write.method) => {
+            Executed::Applied { response, digest: 0 }
+        }
+        Some(b"0") => Executed::Applied { response, digest },
+        Some(_) => Executed::Failed(response),
+        None => crashed(write, "the response has no `grpc-status`"),
+    }
+}
+
+fn crashed(write: &Payload, why: &str) -> Executed<Payload> {
+    tracing::error!(method = write.method, why, "the outcome of a write is unknown, so this replica needs a snapshot");
+    Executed::Crashed
+}

@@ -1,0 +1,120 @@
+//! Transfers a whole repository over a stream of its own: the header, the request table, and the service's export.
+//!
+//! The rows and the chunks of the export each end with a mark, so that a stream that breaks off is never imported.
+
+use crate::{
+    driver::Notice,
+    engine::Shared,
+    link::{self, Buffered},
+    payload::{CHUNK, Payload},
+    protocol::{Call, Claim, RequestId, SnapshotHeader},
+    wire::{self, Hello},
+};
+use bytes::Bytes;
+use futures_util::{
+    TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use quorate::rules::ids::Storage;
+use std::{io, sync::Arc, time::Duration};
+use tokio::{
+    io::AsyncWriteExt as _,
+    time::{Instant, sleep_until, timeout},
+};
+
+/// How long writes may pause for the first byte of an export.
+const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(30);
+/// How long a transfer may make no progress.
+const STALLED_AFTER: Duration = Duration::from_secs(120);
+/// The number of rows that are read from the store at a time.
+const ROWS: usize = 64;
+
+/// The data of one repository, in a format of the service's choice. It is complete only if it ends without an error.
+pub type Data = BoxStream<'static, io::Result<Bytes>>;
+
+/// How a service exports and imports one repository.
+pub trait Snapshots: Send + Sync + 'static {
+    /// The state must be fixed when the first chunk is returned: writes go on from then.
+    fn export(&self, path: &str) -> Data;
+    /// Replaces the repository's data in one step, and only if `data` is complete. Must not return while the service may still do that.
+    fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>>;
+}
+
+/// The primary's side.
+pub(crate) async fn serve(
+    shared: &Arc<Shared>,
+    from: Storage,
+    path: &str,
+    claim: Claim,
+    mut stream: Buffered,
+) -> io::Result<()> {
+    let mut call = shared.repositories.mailbox(shared, path).call(Call::Export(claim, from));
+    let Ok(Notice::Export { header, mut responses, pause }) =
+        timeout(shared.options.write_timeout, call.next()).await?
+    else {
+        return Ok(());
+    };
+    let mut data = shared.snapshots.export(path);
+    let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await??;
+    drop(pause);
+    wire::write(&mut stream, &header).await?;
+    stream.flush().await?;
+    loop {
+        let rows;
+        (rows, responses) = shared
+            .blocking(|_| Ok((responses.by_ref().take(ROWS).collect::<io::Result<Vec<_>>>()?, responses)))
+            .await?;
+        if rows.is_empty() {
+            break;
+        }
+        for row in &rows {
+            timeout(STALLED_AFTER, wire::write(&mut stream, &Some(row))).await??;
+            wire::write_body(&mut stream, &row.1).await?;
+        }
+    }
+    wire::write(&mut stream, &None::<()>).await?;
+    while let Some(data_chunk) = next {
+        for chunk in data_chunk.chunks(CHUNK) {
+            sleep_until(turn(shared, chunk.len())).await;
+            timeout(STALLED_AFTER, wire::write_bytes(&mut stream, chunk)).await??;
+        }
+        timeout(STALLED_AFTER, stream.flush()).await??;
+        next = timeout(STALLED_AFTER, data.try_next()).await??;
+    }
+    wire::write_bytes(&mut stream, &[]).await?;
+    stream.shutdown().await
+}
+
+/// When so many bytes may be sent. All exports share the rate.
+fn turn(shared: &Shared, bytes: usize) -> Instant {
+    let mut free_from = shared.exports_free_from.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let turn = Instant::now().max(*free_from);
+    *free_from = turn + Duration::from_secs_f64(bytes as f64 / shared.options.snapshot_bytes_per_second.get() as f64);
+    turn
+}
+
+/// Asks the primary, and reads the header.
+pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Result<(SnapshotHeader, Buffered)> {
+    let primary = claim.primary.clone().ok_or(io::ErrorKind::NotFound)?;
+    let hello = Hello::Export { from: shared.name.clone(), path: path.to_owned(), claim };
+    let mut stream = link::open(shared, &primary, &hello).await?;
+    let header = timeout(shared.options.write_timeout + FIRST_BYTE_WITHIN, wire::read(&mut stream)).await??;
+    Ok((header, stream))
+}
+
+/// Stores the request table under the number of the next log, and has the service import the rest.
+pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, mut stream: Buffered) -> io::Result<()> {
+    while let Some((id, mut response)) =
+        timeout(STALLED_AFTER, wire::read::<Option<(RequestId, Payload)>>(&mut stream)).await??
+    {
+        wire::read_body(&mut stream, &shared.store.spool, &mut response).await?;
+        let now = shared.now();
+        shared.blocking(move |store| store.add_response(log, now, id, &response)).await?;
+    }
+    let data = stream::try_unfold(stream, async |mut stream| {
+        let chunk = timeout(STALLED_AFTER, wire::read_bytes(&mut stream)).await??;
+        Ok((!chunk.is_empty()).then(|| (chunk.into(), stream)))
+    });
+    shared.snapshots.import(path, Box::pin(data)).await
+}

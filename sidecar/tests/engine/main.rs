@@ -1,0 +1,252 @@
+//! The engine with real disks, tasks and streams. `tests/schedules` tests the protocol's decisions.
+
+mod cluster;
+mod commands;
+
+use bytes::Bytes;
+use cluster::{Cluster, LIMIT, request, text, until, upload};
+use futures_util::{future::join_all, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use quorate_sidecar::{
+    Body, Error, Order,
+    protocol::{Refusal, Retry},
+};
+use std::{sync::Arc, time::Duration};
+use tokio::{io::AsyncWriteExt as _, time::timeout};
+
+const RETRY: Option<Retry> = Some(Retry { age: Duration::from_millis(100), crashes: 0 });
+
+/// With the repository `a`, which has one line on all nodes.
+async fn cluster_with(change: impl FnOnce(&mut quorate_sidecar::Options)) -> Arc<Cluster> {
+    let cluster = Cluster::start(change).await;
+    cluster.append("a", "first").await;
+    cluster.settle("a").await;
+    cluster.nodes.iter().for_each(|node| *node.service.imports.lock().unwrap() = 0);
+    cluster
+}
+
+async fn cluster() -> Arc<Cluster> {
+    cluster_with(|_| {}).await
+}
+
+fn imports(cluster: &Cluster) -> [u32; 3] {
+    cluster.nodes.each_ref().map(|node| *node.service.imports.lock().unwrap())
+}
+
+fn files(cluster: &Cluster, node: usize, directory: &str) -> usize {
+    std::fs::read_dir(cluster.nodes[node].directory.path().join(directory)).unwrap().count()
+}
+
+async fn until_idle(cluster: &Cluster) {
+    until("no repository has a task", async || (0..3).all(|node| cluster.engine(node).active() == 0)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_get_a_write_with_the_same_metadata_time_and_seed_and_without_its_deadline() {
+    let cluster = cluster().await;
+    let mut write = request("Append", "a", text("second"));
+    write.headers_mut().insert("authorization", "Bearer x".parse().unwrap());
+    write.headers_mut().insert("grpc-timeout", "1m".parse().unwrap());
+    assert_eq!(cluster.attempt(1, None, write).await.unwrap(), (0, "2".to_owned()));
+    cluster.settle("a").await;
+    let mut seen = cluster.nodes.each_ref().map(|node| node.service.last_write.lock().unwrap().clone());
+    assert_eq!(
+        seen.each_mut().map(|headers| headers.remove("quorate-role").unwrap()),
+        ["primary", "replica", "replica"]
+    );
+    let mut keys: Vec<_> = seen[0].keys().map(|key| key.as_str()).collect();
+    keys.sort_unstable();
+    assert_eq!(keys, ["authorization", "quorate-path", "quorate-seed", "quorate-time"]);
+    assert!(seen.iter().all(|headers| *headers == seen[0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_writes_to_many_repositories_are_applied_in_one_order() {
+    let cluster = cluster().await;
+    let paths = ["a", "b", "a/b c"];
+    let writes = (0..600).map(|number| (paths[number % 3], number.to_string()));
+    join_all(writes.map(async |(path, line)| cluster.append(path, &line).await)).await;
+    for path in paths {
+        cluster.settle(path).await;
+        assert_eq!(cluster.nodes[2].service.list(path).len(), 200 + usize::from(path == "a"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_at_the_next_primary_gets_the_first_response_and_copies_nothing() {
+    let cluster = cluster().await;
+    let attempts = async |retry| {
+        let calls =
+            [(1, "Append"), (2, "Refuse"), (3, "Large")].map(|(id, method)| (id, request(method, "a", text("once"))));
+        let responses = join_all(calls.map(|(id, call)| cluster.attempt(id, retry, call))).await;
+        responses.into_iter().map(Result::unwrap).collect::<Vec<_>>()
+    };
+    let first = attempts(None).await;
+    assert_eq!(
+        first.iter().map(|(status, text)| (*status, text.len())).collect::<Vec<_>>(),
+        [(0, 1), (9, 0), (0, 300_000)]
+    );
+    cluster.settle("a").await;
+    cluster.kill(0);
+    cluster.elect("a", &cluster.nodes[1].name);
+    assert!(attempts(RETRY).await == first);
+    cluster.restart(0).await;
+    cluster.settle("a").await;
+    assert_eq!((cluster.read("a").await.as_str(), imports(&cluster)), ("first,once,once", [0; 3]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_that_died_during_a_write_imports_and_the_retry_is_applied_once() {
+    let cluster = cluster().await;
+    cluster.nodes[0].service.holds_responses.send_replace(true);
+    tokio::select! {
+        ended = cluster.attempt(1, None, request("Append", "a", text("once"))) => panic!("{ended:?}"),
+        () = until("the service has applied it", async || cluster.nodes[0].service.list("a").len() == 2) => {}
+    }
+    cluster.restart(0).await;
+    cluster.nodes[0].service.holds_responses.send_replace(false);
+    until("another node serves the retry", async || {
+        cluster.attempt(1, RETRY, request("Append", "a", text("once"))).await.is_ok()
+    })
+    .await;
+    cluster.settle("a").await;
+    assert_eq!((cluster.read("a").await.as_str(), imports(&cluster)), ("first,once", [1, 0, 0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_replica_replays_only_what_it_has_missed() {
+    let cluster = cluster().await;
+    cluster.kill(2);
+    join_all((0..600).map(async |number| cluster.append("a", &number.to_string()).await)).await;
+    cluster.attempt(1, None, request("Append", "a", upload(1))).await.unwrap();
+    cluster.restart(0).await;
+    cluster.restart(2).await;
+    cluster.settle("a").await;
+    assert_eq!((cluster.nodes[2].service.list("a").len(), imports(&cluster)), (602, [0; 3]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_behind_the_start_of_the_log_imports_the_data_with_the_request_table() {
+    let cluster = cluster_with(|options| options.log_bytes_max = 100_000).await;
+    cluster.kill(2);
+    let first = cluster.attempt(1, None, request("Large", "a", upload(1))).await.unwrap();
+    until("only the request table has a file", async || files(&cluster, 0, "bodies") == 1).await;
+    cluster.restart(2).await;
+    cluster.settle("a").await;
+    cluster.elect("a", &cluster.nodes[2].name);
+    assert!(cluster.attempt(1, RETRY, request("Large", "a", upload(1))).await.unwrap() == first);
+    assert_eq!((cluster.read("a").await.as_str(), imports(&cluster)[2]), ("first,uuuuuuuu/1000000", 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_data_is_copied_from_the_first_primary() {
+    let cluster = Cluster::start(|_| {}).await;
+    cluster.nodes[0].service.lists.lock().unwrap().insert("a".to_owned(), vec!["old".to_owned(); 200_000]);
+    assert_eq!(cluster.append("a", "new").await, "200001");
+    cluster.settle("a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_that_breaks_off_is_not_imported() {
+    let cluster = cluster().await;
+    *cluster.nodes[0].service.export_breaks_after.lock().unwrap() = Some(2);
+    cluster.engine(2).order("a", Order::Resync);
+    until("the import is tried again", async || cluster.read("a").await == "first" && imports(&cluster)[2] >= 2).await;
+    assert_eq!(cluster.nodes[2].service.list("a"), ["first"]);
+    *cluster.nodes[0].service.export_breaks_after.lock().unwrap() = None;
+    cluster.settle("a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_of_100_mb_is_applied_once_and_leaves_no_file_after_its_time() {
+    let cluster = cluster_with(|options| options.log_age_max = Duration::from_secs(1)).await;
+    cluster.attempt(1, None, request("Append", "a", upload(100))).await.unwrap();
+    cluster.settle("a").await;
+    assert_eq!(cluster.nodes[1].service.list("a"), ["first", "uuuuuuuu/100000000"]);
+    until("the files are gone", async || {
+        (0..3).all(|node| files(&cluster, node, "bodies") + files(&cluster, node, "spool") == 0)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_that_breaks_off_or_is_too_large_has_no_effect() {
+    let cluster = cluster_with(|options| options.write_bytes_max = 1_000_000).await;
+    let broken = stream::iter([Ok(Frame::data(Bytes::from(vec![b'x'; 200_000]))), Err("reset".into())]);
+    let broken = cluster.attempt(1, None, request("Append", "a", Body::new(StreamBody::new(broken)))).await;
+    assert!(matches!(broken, Err(Error::Incomplete(_))), "{broken:?}");
+    let large = cluster.attempt(2, None, request("Append", "a", upload(2))).await.unwrap_err();
+    assert_eq!(large.to_string(), "the request is larger than `write_bytes_max`, 1000000 bytes");
+    assert_eq!((cluster.read("a").await.as_str(), files(&cluster, 0, "spool")), ("first", 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_waits_in_the_service_delays_no_other_repository_and_ends_without_its_client() {
+    let cluster = cluster().await;
+    cluster.nodes[0].service.holds_responses.send_replace(true);
+    tokio::select! {
+        ended = cluster.attempt(1, None, request("Append", "a", text("left"))) => panic!("{ended:?}"),
+        () = until("the service has applied it", async || cluster.nodes[0].service.list("a").len() == 2) => {}
+    }
+    assert_eq!(cluster.attempt(2, None, request("Touch", "b", text(""))).await.unwrap().0, 0);
+    cluster.nodes[0].service.holds_responses.send_replace(false);
+    cluster.settle("a").await;
+    assert_eq!((cluster.read("a").await.as_str(), imports(&cluster)[0]), ("first,left", 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_of_the_service_is_told_apart_from_its_errors() {
+    let cluster = cluster().await;
+    let crashed = cluster.attempt(1, None, request("Crash", "a", text("x"))).await;
+    assert!(matches!(crashed, Err(Error::Refused(Refusal::ServiceCrashed))), "{crashed:?}");
+    cluster.settle("a").await;
+    assert_eq!((cluster.read("a").await.as_str(), imports(&cluster)), ("first", [1, 0, 0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn different_responses_cost_a_snapshot_unless_their_method_is_volatile() {
+    for (volatile, expected) in [("/t.List/Other", [0, 1, 1]), ("/t.List/Clock", [0; 3])] {
+        let cluster = cluster_with(|options| options.volatile_methods = [volatile.to_owned()].into()).await;
+        cluster.attempt(1, None, request("Clock", "a", text("now"))).await.unwrap();
+        cluster.settle("a").await;
+        assert_eq!(imports(&cluster), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_stream_ends_with_its_epoch() {
+    let cluster = cluster().await;
+    let watch = cluster.engine(0).read("a", cluster.route("a"), request("Watch", "a", Body::default())).await;
+    let mut watch = watch.unwrap().into_body();
+    assert_eq!(watch.frame().await.unwrap().unwrap().into_data().unwrap(), "first");
+    cluster.elect("a", &cluster.nodes[1].name);
+    cluster.append("a", "second").await;
+    let ended = timeout(LIMIT, watch.frame()).await.unwrap().unwrap().unwrap_err();
+    assert!(matches!(ended.downcast_ref(), Some(Error::Refused(Refusal::Interrupted))), "{ended}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_repository_has_no_task_and_needs_the_database_only_in_a_new_era() {
+    let cluster = cluster().await;
+    until_idle(&cluster).await;
+    *cluster.is_database_down.lock().unwrap() = true;
+    assert_eq!(cluster.append("a", "second").await, "2");
+    until_idle(&cluster).await;
+    let generation = cluster.row("a").generation;
+    cluster.engine(0).new_era().await;
+    *cluster.is_database_down.lock().unwrap() = false;
+    cluster.read("a").await;
+    assert!(cluster.row("a").generation > generation);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_engine_and_a_stream_of_garbage_are_refused() {
+    let cluster = cluster().await;
+    let refused = cluster.open(0).err().unwrap().to_string();
+    assert_eq!(refused, format!("{}: another process uses the log", cluster.nodes[0].directory.path().display()));
+    let (mut here, there) = tokio::io::duplex(64);
+    cluster.engine(0).accept(Box::new(there));
+    until("the stream is closed", async || here.write_all(b"GET / HTTP/1.1\r\n").await.is_err()).await;
+    assert_eq!(cluster.append("a", "second").await, "2");
+}
