@@ -43,7 +43,7 @@ pub(crate) enum Event {
 
 /// What a caller is told.
 pub(crate) enum Notice {
-    /// The read may begin, its message may pass, or the replica has caught up.
+    /// The read may begin, its message may pass, or the order is carried out.
     Proceed,
     Response(Payload),
     /// Writes go on when `pause` is dropped.
@@ -264,11 +264,12 @@ impl Driver {
                 return Ok(Some(Input::Found(self.on_disk(move |store, _, head| store.response(head.log, id)).await?)));
             }
             Effect::Execute { request, is_replay } => {
-                self.work.spawn(async move { Input::Executed(service::execute(&shared, &request, is_replay).await) });
+                self.work
+                    .spawn(async move { Input::Executed(service::execute(&shared, &path, &request, is_replay).await) });
             }
             Effect::Read(call) | Effect::Release(call) => self.tell(call, Notice::Proceed),
             Effect::Respond(call, response) => self.finish(call, Ok(Notice::Response(response))),
-            Effect::CaughtUp(call) => self.finish(call, Ok(Notice::Proceed)),
+            Effect::Done(call) => self.finish(call, Ok(Notice::Proceed)),
             Effect::Refuse(call, why) => self.finish(call, Err(Error::Refused(why))),
             Effect::Export(call, header) => {
                 let pause = OnDrop(self.mailbox.clone(), Some(Box::new(Input::ExportFixed(call))));
@@ -302,6 +303,19 @@ impl Driver {
                             .is_ok(),
                     )
                 });
+            }
+            Effect::Remove => {
+                self.work.spawn(async move {
+                    let removed = shared.snapshots.remove(&path).await;
+                    Input::Removed(
+                        removed
+                            .inspect_err(|error| tracing::warn!(%error, path = &*path, "a removal has failed"))
+                            .is_ok(),
+                    )
+                });
+            }
+            Effect::Diverged(Payload { method, .. }) => {
+                tracing::error!(path = &*path, method, "this replica's result differs from the primary's");
             }
             Effect::Send(to, message) => self.send(to, message).await?,
             // The protocol asks again.

@@ -3,7 +3,8 @@
 use crate::{
     driver::{Caller, Event, Notice, random},
     link::{self, Link, Network, Stream},
-    payload::{Body, Incomplete},
+    options::Options,
+    payload::{Body, Incomplete, Payload},
     protocol::{self, Call, Claim, Input, Refusal, Reply, RequestId, Retry, Route, State, Write},
     repositories::Repositories,
     service::{self, Service},
@@ -18,9 +19,8 @@ use http_body::Body as _;
 use http_body_util::{BodyExt as _, StreamBody};
 use quorate::rules::{ids::Storage, time::Timestamp};
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::HashMap,
     io,
-    num::NonZeroU64,
     path::Path,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime},
@@ -35,41 +35,9 @@ use tower::{BoxError, Service as _};
 /// Changes with each boot of a Linux machine. Elsewhere each start counts as a reboot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Replicas get the time to receive a write at this rate: 20 MB a second.
+const NANOS_PER_BYTE: u64 = 50;
 const HELLO_WITHIN: Duration = Duration::from_secs(10);
-
-/// The limits of an [`Engine`].
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Options {
-    /// Entries are kept this long, so that a replica can replay them after a restart. Default: one hour.
-    pub log_age_max: Duration,
-    /// The size of all logs together, beyond which the oldest entries go at once. Default: 4 GiB.
-    pub log_bytes_max: u64,
-    /// The size of a write's request, and of its response. Default: 1 GiB.
-    pub write_bytes_max: u64,
-    /// A write that takes longer counts as a crash of the service. Default: ten minutes.
-    pub write_timeout: Duration,
-    /// How long a call waits for the service to become ready. Default: one second.
-    pub ready_timeout: Duration,
-    /// The rate of all snapshots that this node sends. Default: 100 MiB a second.
-    pub snapshot_bytes_per_second: NonZeroU64,
-    /// Methods whose responses may differ between replicas, as `/package.Service/Method`.
-    pub volatile_methods: BTreeSet<String>,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            log_age_max: Duration::from_secs(3_600),
-            log_bytes_max: 4 << 30,
-            write_bytes_max: 1 << 30,
-            write_timeout: Duration::from_secs(600),
-            ready_timeout: Duration::from_secs(1),
-            snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
-            volatile_methods: BTreeSet::new(),
-        }
-    }
-}
 
 /// What an [`Engine`] is connected to.
 pub struct Ports<S> {
@@ -109,7 +77,7 @@ pub enum Error {
     /// The request broke off, or could not be spooled. It had no effect.
     #[error("the request did not arrive completely: {0}")]
     Incomplete(BoxError),
-    /// The service failed during a read.
+    /// The service failed during a read or a digest.
     #[error("the service has failed: {0}")]
     Service(BoxError),
     /// The log's disk has failed. A write may have been applied.
@@ -232,13 +200,40 @@ impl Engine {
             };
         head.uri.path().clone_into(&mut request.method);
         let retry = retry.map(|retry| Retry { age: retry.age + arrived.elapsed(), ..retry });
-        let Notice::Response(stored) = self.call(path, Call::Write(route, Write { id, retry, request })).next().await?
-        else {
-            return Err(Error::Refused(Refusal::Interrupted));
-        };
+        let stored = self.logged(path, route, id, retry, request).await?;
         let mut response = Response::new(stored.body());
         *response.headers_mut() = stored.headers.headers();
         Ok(response)
+    }
+
+    async fn logged(
+        &self,
+        path: &str,
+        route: Route,
+        id: RequestId,
+        retry: Option<Retry>,
+        request: Payload,
+    ) -> Result<Payload, Error> {
+        let transfer = Duration::from_nanos(request.length.saturating_mul(NANOS_PER_BYTE));
+        match self.call(path, Call::Write(route, Write { id, retry, request, transfer })).next().await? {
+            Notice::Response(response) => Ok(response),
+            Notice::Proceed | Notice::Export { .. } => Err(Error::Refused(Refusal::Interrupted)),
+        }
+    }
+
+    /// Has all replicas take the digest of their data at one position, while writes pause. Those that differ import a snapshot.
+    ///
+    /// Returns when a write quorum is equal. If the others outvote the primary, it ends with [`Refusal::Interrupted`].
+    pub async fn verify(&self, path: &str, route: Route) -> Result<(), Error> {
+        let request = Payload { method: service::VERIFY.to_owned(), ..Payload::of(Bytes::new()) };
+        let response = self.logged(path, route, RequestId(uuid::Uuid::new_v4().as_u128()), None, request).await?;
+        let error = response.inline.filter(|error| !error.is_empty());
+        error.map_or(Ok(()), |error| Err(Error::Service(String::from_utf8_lossy(&error).into())))
+    }
+
+    /// Deletes the data of a replica that the database no longer counts on. Refused at the claim's primary.
+    pub async fn remove(&self, path: &str, claim: Claim) -> Result<(), Error> {
+        self.call(path, Call::Remove(claim)).next().await.map(drop)
     }
 
     /// A linearizable read. Each part of its response is held until what it may show is confirmed.
@@ -265,7 +260,7 @@ impl Engine {
         self.call(path, Call::CatchUp(route)).next().await.map(drop)
     }
 
-    fn call(&self, path: &str, call: Call<crate::payload::Payload>) -> Caller {
+    fn call(&self, path: &str, call: Call<Payload>) -> Caller {
         self.shared.repositories.mailbox(&self.shared, path).call(call)
     }
 

@@ -11,15 +11,15 @@
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
 //! | `store` | the logs and request tables on disk, and their expiry |
 //! | `link`, `wire` | streams between engines, and their format |
-//! | `snapshot`, `commands` | the transfer of a whole repository; export and import by two commands |
+//! | `snapshot` | whole repositories: export, import and transfer |
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, unreachable_pub, rustdoc::broken_intra_doc_links, clippy::unwrap_used, clippy::expect_used)]
 
-mod commands;
 mod driver;
 mod engine;
 mod link;
+mod options;
 mod payload;
 pub mod protocol;
 mod repositories;
@@ -28,8 +28,8 @@ mod snapshot;
 mod store;
 mod wire;
 
-pub use commands::Commands;
-pub use engine::{Engine, Error, Options, Order, Ports};
+pub use engine::{Engine, Error, Order, Ports};
 pub use link::{Network, Stream};
+pub use options::Options;
 pub use payload::Body;
-pub use snapshot::{Data, Snapshots};
+pub use snapshot::{Commands, Data, Methods, Snapshots, proto};

@@ -35,7 +35,7 @@ pub(crate) struct Payload {
     pub(crate) trailers: Option<Metadata>,
     pub(crate) length: u64,
     /// `None`: the body is in `file`, which is stored and sent beside the rest.
-    inline: Option<Bytes>,
+    pub(crate) inline: Option<Bytes>,
     #[serde(skip)]
     pub(crate) file: Option<Arc<SpoolFile>>,
 }
@@ -67,6 +67,10 @@ impl Metadata {
 }
 
 impl Payload {
+    pub(crate) fn of(body: Bytes) -> Self {
+        Self { length: body.len() as u64, inline: Some(body), ..Self::default() }
+    }
+
     pub(crate) fn needs_file(&self) -> bool {
         self.inline.is_none()
     }

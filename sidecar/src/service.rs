@@ -10,6 +10,7 @@ use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use tokio::time::timeout;
 use tower::{BoxError, Service as _, ServiceExt as _, util::BoxCloneSyncService};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 
@@ -31,7 +32,22 @@ pub(crate) async fn ready(shared: &Shared) -> Option<Service> {
     timeout(shared.options.ready_timeout, shared.service.clone().ready_oneshot()).await.ok()?.ok()
 }
 
-pub(crate) async fn execute(shared: &Shared, write: &Payload, is_replay: bool) -> Executed<Payload> {
+/// The method of an entry that changes nothing, and whose result is the digest of the repository. No URI has such a path.
+pub(crate) const VERIFY: &str = "<verify>";
+
+/// The response is empty, or the text of the error.
+async fn digest(shared: &Shared, path: &str) -> Executed<Payload> {
+    let digest = timeout(shared.options.write_timeout, shared.snapshots.digest(path)).await;
+    match digest.map_err(Into::into).flatten() {
+        Ok(digest) => Executed::Applied { response: Payload::of(Bytes::new()), digest: xxh3_64(&digest) },
+        Err(error) => Executed::Failed(Payload::of(error.to_string().into())),
+    }
+}
+
+pub(crate) async fn execute(shared: &Shared, path: &str, write: &Payload, is_replay: bool) -> Executed<Payload> {
+    if write.method == VERIFY {
+        return digest(shared, path).await;
+    }
     let (Ok(uri), Some(mut service)) = (write.method.parse(), ready(shared).await) else { return Executed::NotSent };
     let mut request = Request::new(write.body());
     (*request.method_mut(), *request.version_mut()) = (http::Method::POST, http::Version::HTTP_2);
@@ -39,6 +55,9 @@ pub(crate) async fn execute(shared: &Shared, write: &Payload, is_replay: bool) -
     request
         .headers_mut()
         .insert("quorate-role", HeaderValue::from_static(if is_replay { "replica" } else { "primary" }));
+    if let Some(credential) = shared.options.replica_authorization.as_ref().filter(|_| is_replay) {
+        request.headers_mut().insert(http::header::AUTHORIZATION, credential.clone());
+    }
     let responded = async {
         let (head, body) = service.call(request).await.map_err(Incomplete::Broken)?.into_parts();
         shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await

@@ -17,7 +17,7 @@ struct Job {
     server: bool,
 }
 
-const JOBS: [Job; 4] = [
+const JOBS: [Job; 5] = [
     Job {
         include: "proto",
         proto: "quorate/fence/v1/fence.proto",
@@ -38,6 +38,13 @@ const JOBS: [Job; 4] = [
         package: "gitaly",
         output: "src/transport/grpc/ping/generated.rs",
         server: false,
+    },
+    Job {
+        include: "proto",
+        proto: "quorate/snapshot/v1/snapshot.proto",
+        package: "quorate.snapshot.v1",
+        output: "sidecar/src/snapshot/generated.rs",
+        server: true,
     },
     Job {
         include: "nodes",
@@ -70,6 +77,8 @@ fn generate(job: &Job, check: bool) -> Result<bool, Box<dyn Error>> {
     // Programs use this package, so it must be possible to add fields and methods.
     let generator = generator.message_attribute(".quorate.node.v1", "#[non_exhaustive]");
     let generator = generator.generate_default_stubs(job.package == "quorate.node.v1");
+    // The sidecar calls its service through tower, and needs no transport.
+    let generator = generator.build_transport(job.package != "quorate.snapshot.v1");
     generator.out_dir(&scratch.0).compile_fds(descriptors)?;
     let generated = fs::read_to_string(scratch.0.join(format!("{}.rs", job.package)))?;
     let output = root.join(job.output);

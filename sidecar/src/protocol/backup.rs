@@ -22,6 +22,12 @@ pub(super) struct Backup {
     reported: Option<Status>,
     order: Option<Order>,
     fetch: Option<Fetch>,
+    removal: Option<Removal>,
+}
+
+struct Removal {
+    call: CallId,
+    has_begun: bool,
 }
 
 /// A copier's call.
@@ -42,13 +48,13 @@ struct Fetch {
 
 impl Backup {
     pub(super) fn is_idle(&self) -> bool {
-        self.order.is_none() && self.fetch.is_none()
+        self.order.is_none() && self.fetch.is_none() && self.removal.is_none()
     }
 
     /// Ends what was begun under an earlier claim.
     pub(super) fn end<B>(self, step: &mut Step<B>) {
-        if let Some(order) = self.order {
-            step.emit(Effect::Refuse(order.call, Refusal::Interrupted));
+        for call in self.order.map(|order| order.call).into_iter().chain(self.removal.map(|removal| removal.call)) {
+            step.emit(Effect::Refuse(call, Refusal::Interrupted));
         }
         if let Some(fetch) = self.fetch {
             step.emit(Effect::DropSnapshot(fetch.ticket));
@@ -101,10 +107,26 @@ impl Backup {
 
     pub(super) fn forget(&mut self, call: CallId) {
         self.order.take_if(|order| order.call == call);
+        self.removal.take_if(|removal| removal.call == call);
+    }
+
+    pub(super) fn remove<B>(&mut self, step: &mut Step<B>, call: CallId) {
+        let removal = Some(Removal { call, has_begun: false });
+        std::mem::replace(self, Backup { removal, ..Backup::default() }).end(step);
+    }
+
+    pub(super) fn removed<B>(&mut self, step: &mut Step<B>, has_succeeded: bool) {
+        if let Some(Removal { call, .. }) = self.removal.take_if(|removal| removal.has_begun) {
+            step.emit(if has_succeeded {
+                Effect::Done(call)
+            } else {
+                Effect::Refuse(call, Refusal::ServiceUnavailable)
+            });
+        }
     }
 
     pub(super) fn import<B: Clone>(&mut self, step: &mut Step<B>, local: &mut Local<B>, claim: Claim, replaces: State) {
-        if !self.is_importing(local) && local.state() == replaces {
+        if self.removal.is_none() && !self.is_importing(local) && local.state() == replaces {
             let ticket = local.new_id();
             self.fetch = Some(Fetch { ticket, header: None });
             step.emit(Effect::FetchSnapshot(ticket, claim));
@@ -122,6 +144,10 @@ impl Backup {
     }
 
     pub(super) fn advance<B: Clone>(&mut self, step: &mut Step<B>, local: &mut Local<B>, claim: &Claim) {
+        if let Some(removal) = self.removal.as_mut().filter(|removal| !removal.has_begun && local.task.is_none()) {
+            removal.has_begun = true;
+            local.remove(step);
+        }
         if let Some(Fetch { ticket, header: Some(header) }) = self.fetch
             && local.task.is_none()
         {
@@ -131,7 +157,7 @@ impl Backup {
         self.report(step, local, claim);
         let Some((order, primary)) = self.order.as_mut().zip(claim.primary.as_ref()) else { return };
         if order.joined_at.zip(local.certain()).is_some_and(|(position, history)| history.contains(position)) {
-            step.emit(Effect::CaughtUp(order.call));
+            step.emit(Effect::Done(order.call));
             self.order = None;
         } else if step.repeats(&mut order.ask_at, || JOIN_INTERVAL) {
             step.send(primary, claim, Kind::Join { ticket: order.ticket, route: order.route.clone() });
@@ -152,7 +178,7 @@ impl Backup {
                 .recorded
                 .filter(|(epoch, _)| *epoch == claim.epoch)
                 .map(|(_, generation)| generation),
-            dissent: local.dissent,
+            dissent: local.durable.dissent,
         };
         // A primary that takes over would miss the write in progress.
         if self.reported == Some(status) || (self.recovering.is_some() && local.is_busy()) {

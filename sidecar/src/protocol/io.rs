@@ -1,6 +1,8 @@
 //! The contract between a [`Replica`](super::Replica) and its driver.
 
-use super::{Claim, Doubt, Entry, History, Kind, Message, Position, Reply, Request, RequestId, Retry, Route, State};
+use super::{
+    Claim, Dissent, Doubt, Entry, History, Kind, Message, Position, Reply, Request, RequestId, Retry, Route, State,
+};
 use quorate::rules::{
     epoch::{Epoch, Generation},
     ids::Storage,
@@ -18,6 +20,8 @@ pub struct Durable {
     pub led: Option<Epoch>,
     /// Why its position does not count.
     pub doubt: Option<Doubt>,
+    /// The response by which it has diverged.
+    pub dissent: Option<Dissent>,
     /// Whether the log may have records that are not on disk.
     pub is_unsynced: bool,
     /// The request table has every write since then that has not expired.
@@ -55,8 +59,10 @@ pub enum Call<B> {
     Write(Route, Write<B>),
     /// A linearizable read. It begins with [`Effect::Read`], and ends with [`Input::Ended`].
     Read(Route),
-    /// A copier's order to bring this replica up to date. It ends with [`Effect::CaughtUp`].
+    /// A copier's order to bring this replica up to date. It ends with [`Effect::Done`].
     CatchUp(Route),
+    /// An order to delete the data here, after the database has stopped counting on it. It ends with [`Effect::Done`].
+    Remove(Claim),
     /// This replica's [`Effect::FetchSnapshot`]. It ends with [`Effect::Export`].
     Export(Claim, Storage),
 }
@@ -70,6 +76,8 @@ pub struct Write<B> {
     pub retry: Option<Retry>,
     /// The request with its metadata.
     pub request: B,
+    /// How much longer replicas may take because of its size.
+    pub transfer: Duration,
 }
 
 /// What precedes the data of a snapshot.
@@ -124,6 +132,8 @@ pub enum Input<B> {
     Snapshot(u64, Option<SnapshotHeader>),
     /// The service no longer works on [`Effect::Import`]. `true`: it has reported success.
     Imported(bool),
+    /// The same for [`Effect::Remove`].
+    Removed(bool),
     /// The log is to be shortened.
     Trim {
         /// Entries up to this index are too old. Those that a replica is replaying stay.
@@ -195,8 +205,8 @@ pub enum Effect<B> {
     Release(CallId),
     /// End a write with this response.
     Respond(CallId, B),
-    /// End a copier's order with success.
-    CaughtUp(CallId),
+    /// End an order with success.
+    Done(CallId),
     /// End a call with an error.
     Refuse(CallId, Refusal),
     /// Send this header, the request table and the service's export.
@@ -207,6 +217,10 @@ pub enum Effect<B> {
     DropSnapshot(u64),
     /// Have the service import the snapshot with this ticket.
     Import(u64),
+    /// Have the service delete the repository.
+    Remove,
+    /// Tell operators that this request had another result here than on the primary.
+    Diverged(B),
     /// Send this to a replica, with the entries of these indexes.
     Send(Storage, Message<Range<u64>>),
     /// Send this to a supervisor.

@@ -29,6 +29,7 @@ pub(super) enum Task<B> {
     Replay(Entry<B>),
     /// Until its first byte.
     Export(CallId),
+    Remove,
     Import {
         ticket: u64,
         position: Position,
@@ -42,7 +43,6 @@ pub(super) struct Local<B> {
     pub(super) durable: Durable,
     pub(super) history: Option<History>,
     pub(super) task: Option<Task<B>>,
-    pub(super) dissent: Option<Dissent>,
     /// Entries that wait for their replay.
     pending: VecDeque<Entry<B>>,
     failures: u32,
@@ -58,20 +58,8 @@ impl<B: Clone> Local<B> {
         if has_intent || (has_rebooted && durable.is_unsynced) {
             durable.doubt.get_or_insert(Doubt::Uncertain);
         }
-        let (task, dissent, pending, failures, retry_at, written_at) = Default::default();
-        Self {
-            name,
-            durable,
-            history,
-            task,
-            dissent,
-            pending,
-            failures,
-            retry: RETRY,
-            retry_at,
-            written_at,
-            last_id: seed,
-        }
+        let (task, pending, failures, retry_at, written_at) = Default::default();
+        Self { name, durable, history, task, pending, failures, retry: RETRY, retry_at, written_at, last_id: seed }
     }
 
     /// A number that no other call of this function returns, in any process.
@@ -112,11 +100,25 @@ impl<B: Clone> Local<B> {
     /// Stores a later election.
     pub(super) fn fence(&mut self, step: &mut Step<B>, claim: &Claim) {
         self.forget_pending();
-        if self.lifetime() != Some(claim.lifetime) && self.history.take().is_some() {
+        if self.lifetime() != Some(claim.lifetime) {
+            self.discard_log(step);
+        }
+        self.persist(step, |durable| durable.fence = Some(claim.clone()));
+    }
+
+    /// The log goes first, so that no position outlives the data.
+    pub(super) fn remove(&mut self, step: &mut Step<B>) {
+        self.discard_log(step);
+        self.doubt(step, Doubt::Uncertain);
+        self.task = Some(Task::Remove);
+        step.emit(Effect::Remove);
+    }
+
+    fn discard_log(&mut self, step: &mut Step<B>) {
+        if self.history.take().is_some() {
             step.emit(Effect::ResetLog { start: None, snapshot: None });
             self.durable.recorded = None;
         }
-        self.persist(step, |durable| durable.fence = Some(claim.clone()));
     }
 
     pub(super) fn doubt(&mut self, step: &mut Step<B>, doubt: Doubt) {
@@ -137,7 +139,7 @@ impl<B: Clone> Local<B> {
             self.doubt(step, Doubt::Uncertain);
         }
         step.emit(Effect::ResetLog { start: Some(position), snapshot });
-        (self.history, self.dissent) = (Some(History::new(position)), None);
+        (self.history, self.durable.dissent) = (Some(History::new(position)), None);
         self.persist(step, |durable| (durable.doubt, durable.requests_since) = (None, requests_since));
     }
 
@@ -191,11 +193,11 @@ impl<B: Clone> Local<B> {
                 self.log(step, entry);
             }
             Executed::Applied { digest, .. } => {
-                self.dissent = Some(Dissent { position: entry.position, digest });
-                self.doubt(step, Doubt::Diverged);
+                self.durable.dissent = Some(Dissent { position: entry.position, digest });
+                self.diverge(step, entry);
             }
             Executed::Crashed => self.doubt(step, Doubt::Uncertain),
-            Executed::Failed(_) if self.failures >= FAILURES_MAX => self.doubt(step, Doubt::Diverged),
+            Executed::Failed(_) if self.failures >= FAILURES_MAX => self.diverge(step, entry),
             Executed::Failed(_) | Executed::NotSent => {
                 step.emit(Effect::DropIntent);
                 self.failures += u32::from(matches!(executed, Executed::Failed(_)));
@@ -205,6 +207,11 @@ impl<B: Clone> Local<B> {
                 }
             }
         }
+    }
+
+    fn diverge(&mut self, step: &mut Step<B>, entry: Entry<B>) {
+        self.doubt(step, Doubt::Diverged);
+        entry.write.into_iter().for_each(|write| step.emit(Effect::Diverged(write.request)));
     }
 
     /// Begins an import. Until it has succeeded, the data is the old or the new one.

@@ -1,6 +1,6 @@
 //! What a primary knows about one replica, and what it sends there.
 
-use super::{Dissent, GRACE, History, Kind, Position, Round, State, Status, WINDOW, io::Step};
+use super::{Dissent, History, Kind, Position, Round, State, Status, WINDOW, io::Step};
 use quorate::rules::{backoff::Backoff, epoch::Generation, time::Timestamp};
 use std::{ops::Range, time::Duration};
 
@@ -12,6 +12,8 @@ const IMPORT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_
 const REJOIN: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// A replica that has been a member for this long gets the shortest pause again.
 const STEADY_AFTER: Duration = Duration::from_secs(60);
+/// How long a replica whose response differs keeps its data while other replicas may yet agree with it.
+const VOTE_WITHIN: Duration = Duration::from_secs(30);
 /// The silence after which a replica is left alone, unless a call waits for it.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
@@ -66,6 +68,7 @@ pub(super) struct Peer {
     probe_at: Timestamp,
     import: Backoff,
     import_at: Timestamp,
+    stuck_since: Timestamp,
     /// With the ticket under which it asks to join.
     trial: Option<(u64, Trial)>,
     rejoin: Backoff,
@@ -88,6 +91,7 @@ impl Peer {
             probe_at: now,
             import: IMPORT,
             import_at: now,
+            stuck_since: now,
             trial: None,
             rejoin: REJOIN,
             rejoin_at: now,
@@ -143,9 +147,8 @@ impl Peer {
             return;
         }
         let Some(position) = status.state.position().filter(|position| history.contains(*position)) else {
-            if status.dissent.is_some() && !was_stuck {
-                // The other replicas may agree with this one, so its data must not be replaced yet.
-                self.import_at = self.import_at.max(now.after(GRACE));
+            if !was_stuck {
+                self.stuck_since = now;
             }
             return;
         };
@@ -186,10 +189,17 @@ impl Peer {
         Some(Kind::Append { round, after, entries: after + 1..last + 1, record })
     }
 
+    /// Whether it is about to execute this entry.
+    pub(super) fn may_dissent(&self, now: Timestamp, history: &History, index: u64) -> bool {
+        self.is_responsive(now) && !self.needs_import(history) && !self.has(Mark { index, round: 0 })
+    }
+
     /// The state that it must replace by a snapshot, if an order for that is due.
-    pub(super) fn import<B>(&mut self, step: &mut Step<B>, history: &History) -> Option<State> {
+    pub(super) fn import<B>(&mut self, step: &mut Step<B>, history: &History, is_vote_open: bool) -> Option<State> {
         let status = self.status.filter(|status| !status.is_importing)?;
-        let is_wanted = self.needs_import(history) && self.is_responsive(step.now);
+        let is_wanted = self.needs_import(history)
+            && self.is_responsive(step.now)
+            && (!is_vote_open || step.has_reached(self.stuck_since.after(VOTE_WITHIN)));
         (is_wanted && step.repeats(&mut self.import_at, || self.import.pause())).then_some(status.state)
     }
 

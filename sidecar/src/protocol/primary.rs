@@ -218,13 +218,20 @@ impl<B: Clone> Primary<B> {
     fn replicate(&mut self, step: &mut Step<B>, local: &Local<B>) {
         let (Some(history), claim) = (local.certain(), &self.route.claim) else { return };
         let round = self.round();
+        let dissents =
+            self.peers.values().filter_map(Peer::dissent).filter(|dissent| history.contains(dissent.position));
+        let is_vote_open = dissents.map(|dissent| dissent.position.index).min().is_some_and(|index| {
+            self.peers
+                .iter()
+                .any(|(name, peer)| self.confirmation.is_member(name) && peer.may_dissent(step.now, history, index))
+        });
         for (name, peer) in &mut self.peers {
             let wanted =
                 Wanted { round, record: self.confirmation.record(name), is_urgent: self.confirmation.is_waiting() };
             if let Some(append) = peer.append(step, history, &wanted) {
                 step.send(name, claim, append);
             }
-            if let Some(replaces) = peer.import(step, history) {
+            if let Some(replaces) = peer.import(step, history, is_vote_open) {
                 let kind = RequestKind::Import { replica: name.clone(), replaces };
                 step.emit(Effect::Ask(Request { claim: claim.clone(), id: self.run, kind }));
             }
@@ -240,7 +247,9 @@ pub(super) fn executed<B: Clone>(
     task: Task<B>,
     executed: Executed<B>,
 ) {
-    let Task::Write { call, write: Write { id, request, .. }, previous, position, began } = task else { return };
+    let Task::Write { call, write: Write { id, request, transfer, .. }, previous, position, began } = task else {
+        return;
+    };
     let refuse = |step: &mut Step<B>, why| {
         if let Some(call) = call {
             step.emit(Effect::Refuse(call, why));
@@ -263,7 +272,7 @@ pub(super) fn executed<B: Clone>(
         call.zip(write.as_ref()).map_or(Held::Nothing, |(call, write)| Held::Response(call, write.response.clone()));
     local.log(step, Entry { previous, position, write });
     if let Some(Primary { confirmation, .. }) = primary {
-        confirmation.logged(step.now, position.index, step.now.since(began));
+        confirmation.logged(step.now, position.index, step.now.since(began) + transfer);
         confirmation.hold(step.now, held, Mark { index: position.index, round: 0 });
     }
 }

@@ -130,6 +130,12 @@ impl<B: Clone> Replica<B> {
             }
             (Input::ExportFixed(id), _) => _ = local.task.take_if(|task| matches!(task, Task::Export(of) if *of == id)),
             (Input::Imported(has_succeeded), _) => local.imported(step, has_succeeded),
+            (Input::Removed(has_succeeded), role) => {
+                if let (Some(_), Role::Backup(backup)) = (local.task.take_if(|task| matches!(task, Task::Remove)), role)
+                {
+                    backup.removed(step, has_succeeded);
+                }
+            }
             (Input::Resync, _) => local.doubt(step, Doubt::Diverged),
             (Input::Trim { expired, excess }, role) => {
                 let pin = role.primary().and_then(|primary| primary.pin(now));
@@ -207,14 +213,16 @@ impl<B: Clone> Replica<B> {
         let (Call::Write(Route { claim, .. }, _)
         | Call::Read(Route { claim, .. })
         | Call::CatchUp(Route { claim, .. })
+        | Call::Remove(claim)
         | Call::Export(claim, _)) = &call;
-        if !self.admits(step, claim) || self.leads(claim) == matches!(call, Call::CatchUp(_)) {
+        if !self.admits(step, claim) || self.leads(claim) == matches!(call, Call::CatchUp(_) | Call::Remove(_)) {
             let known = self.local.durable.fence.as_ref().unwrap_or(claim);
             return step.emit(Effect::Refuse(id, Refusal::Fenced(known.clone())));
         }
         let has_room = self.queue.len() + self.role.primary().map_or(0, |primary| primary.reads()) < CALLS_MAX;
         match (call, &mut self.role) {
             (Call::CatchUp(route), Role::Backup(backup)) => backup.catch_up(step, &mut self.local, id, route),
+            (Call::Remove(_), Role::Backup(backup)) => backup.remove(step, id),
             (Call::Export(_, replica), Role::Primary(_)) if self.queue.exports.len() < CALLS_MAX => {
                 self.queue.exports.push_back((id, replica))
             }

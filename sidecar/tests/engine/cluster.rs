@@ -1,7 +1,11 @@
 //! Three real engines with their logs on disk, joined by pipes. The service and the supervisor are small stand-ins.
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
@@ -10,7 +14,11 @@ use quorate::rules::{
     ids::Storage,
 };
 use quorate_sidecar::{
-    Body, Data, Engine, Error, Network, Options, Order, Ports, Snapshots, Stream,
+    Body, Engine, Error, Methods, Network, Options, Order, Ports, Stream,
+    proto::{
+        snapshots_server::{Snapshots, SnapshotsServer},
+        *,
+    },
     protocol::{self, Claim, Reply, RequestId, RequestKind, Retry, Route},
 };
 use std::{
@@ -21,7 +29,10 @@ use std::{
 };
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
+use tonic::{Status, Streaming};
 use tower::BoxError;
+
+type Replied<T> = Result<tonic::Response<T>, Status>;
 
 /// For a busy machine.
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -104,25 +115,41 @@ impl Service {
     }
 }
 
+#[tonic::async_trait]
 impl Snapshots for Service {
-    fn export(&self, path: &str) -> Data {
-        let data = Bytes::from(self.list(path).iter().map(|line| format!("{line}\n")).collect::<String>());
-        match *self.export_breaks_after.lock().unwrap() {
-            Some(length) => stream::iter([Ok(data.slice(..length)), Err(io::Error::other("a disk error"))]).boxed(),
-            None => stream::iter([Ok(data)]).boxed(),
-        }
+    type ExportStream = BoxStream<'static, Result<ExportReply, Status>>;
+
+    async fn export(&self, request: tonic::Request<ExportRequest>) -> Replied<Self::ExportStream> {
+        let mut data: Vec<u8> =
+            self.list(&request.get_ref().path).iter().flat_map(|line| format!("{line}\n").into_bytes()).collect();
+        let error = self.export_breaks_after.lock().unwrap().map(|length| {
+            data.truncate(length);
+            Err(Status::data_loss("a disk error"))
+        });
+        Ok(stream::iter([Ok(ExportReply { data })].into_iter().chain(error)).boxed().into())
     }
 
-    fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>> {
-        let (service, path) = (self.clone(), path.to_owned());
-        Box::pin(async move {
-            *service.imports.lock().unwrap() += 1;
-            let data = String::from_utf8(data.try_collect::<Vec<_>>().await?.concat()).unwrap();
-            let mut lists = service.lists.lock().unwrap();
-            lists.remove(&path);
-            lists.extend((!data.is_empty()).then(|| (path, data.lines().map(str::to_owned).collect())));
-            Ok(())
-        })
+    async fn import(&self, request: tonic::Request<Streaming<ImportRequest>>) -> Replied<ImportReply> {
+        *self.imports.lock().unwrap() += 1;
+        let messages: Vec<ImportRequest> = request.into_inner().try_collect().await?;
+        // As a careless service does, it responds with success also if the data is incomplete.
+        if let Some(last) = messages.last().filter(|last| last.is_last) {
+            let data = String::from_utf8(messages.iter().flat_map(|message| message.data.clone()).collect()).unwrap();
+            self.lists.lock().unwrap().insert(last.path.clone(), data.lines().map(str::to_owned).collect());
+        }
+        Ok(ImportReply {}.into())
+    }
+
+    async fn remove(&self, request: tonic::Request<RemoveRequest>) -> Replied<RemoveReply> {
+        self.lists.lock().unwrap().remove(&request.get_ref().path);
+        Ok(RemoveReply {}.into())
+    }
+
+    async fn digest(&self, request: tonic::Request<DigestRequest>) -> Replied<DigestReply> {
+        match request.get_ref().path.as_str() {
+            "without digest" => Err(Status::unimplemented("")),
+            path => Ok(DigestReply { digest: self.list(path).join(",").into() }.into()),
+        }
     }
 }
 
@@ -197,8 +224,11 @@ impl Cluster {
     pub fn open(self: &Arc<Self>, node: usize) -> io::Result<Engine> {
         let (Node { name, service, directory, .. }, cluster) = (&self.nodes[node], Arc::downgrade(self));
         let (supervisors, mut requests) = mpsc::channel::<(Arc<str>, _)>(4_096);
-        let (snapshots, network, service) =
-            (Arc::new(service.clone()), Arc::new(Pipes(cluster.clone())), service.clone());
+        let (snapshots, network, service) = (
+            Arc::new(Methods::new(SnapshotsServer::new(service.clone()))),
+            Arc::new(Pipes(cluster.clone())),
+            service.clone(),
+        );
         tokio::spawn(async move {
             while let Some(((path, request), cluster)) = requests.recv().await.zip(cluster.upgrade()) {
                 cluster.supervise(&path, request);

@@ -8,7 +8,12 @@ use std::{fs, io, path::Path};
 fn commands(directory: &Path, export: &str, import: &str) -> Commands {
     let words =
         |script: &str| vec!["sh".into(), "-c".into(), format!("cd \"$0\" && {script}").into(), directory.into()];
-    Commands { export: words(export), import: words(import) }
+    Commands {
+        export: words(export),
+        import: words(import),
+        remove: words(r#"rm -f "$QUORATE_PATH""#),
+        digest: words(export),
+    }
 }
 
 const IMPORT: &str = r#"(cat > new && mv new "copy of $QUORATE_PATH"); exit"#;
@@ -20,6 +25,11 @@ async fn a_repository_travels_whatever_its_name_is() {
     let commands = commands(directory.path(), r#"cat "$QUORATE_PATH""#, IMPORT);
     commands.import(path, commands.export(path)).await.unwrap();
     assert!(fs::read(directory.path().join(format!("copy of {path}"))).unwrap() == data);
+    assert_eq!(commands.digest(path).await.unwrap(), commands.digest(&format!("copy of {path}")).await.unwrap());
+    fs::write(directory.path().join("other"), &data[1..]).unwrap();
+    assert_ne!(commands.digest(path).await.unwrap(), commands.digest("other").await.unwrap());
+    commands.remove(path).await.unwrap();
+    assert!(!directory.path().join(path).exists());
 }
 
 #[tokio::test]

@@ -215,6 +215,58 @@ async fn different_responses_cost_a_snapshot_unless_their_method_is_volatile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_verification_repairs_the_replica_whose_rows_were_deleted() {
+    let cluster = cluster().await;
+    cluster.engine(0).verify("a", cluster.route("a")).await.unwrap();
+    cluster.settle("a").await;
+    assert_eq!(imports(&cluster), [0; 3]);
+    cluster.nodes[2].service.lists.lock().unwrap().clear();
+    cluster.engine(0).verify("a", cluster.route("a")).await.unwrap();
+    cluster.settle("a").await;
+    assert_eq!((cluster.nodes[2].service.list("a"), imports(&cluster)), (vec!["first".to_owned()], [0, 0, 1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_whose_rows_were_deleted_is_outvoted() {
+    let cluster = cluster().await;
+    cluster.nodes[0].service.lists.lock().unwrap().clear();
+    let outvoted = cluster.engine(0).verify("a", cluster.route("a")).await;
+    assert!(matches!(outvoted, Err(Error::Refused(Refusal::Interrupted))), "{outvoted:?}");
+    cluster.settle("a").await;
+    assert_eq!(cluster.nodes[0].service.list("a"), ["first"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_verification_without_a_digest_names_the_missing_method() {
+    let cluster = cluster().await;
+    let error = cluster.engine(0).verify("without digest", cluster.route("without digest")).await.unwrap_err();
+    assert!(error.to_string().ends_with("the service has no method quorate.snapshot.v1.Snapshots/Digest"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_deletes_the_data_of_a_replica_and_never_that_of_the_primary() {
+    let cluster = cluster().await;
+    let refused = cluster.engine(0).remove("a", cluster.route("a").claim).await;
+    assert!(matches!(refused, Err(Error::Refused(Refusal::Fenced(_)))), "{refused:?}");
+    until_idle(&cluster).await;
+    cluster.engine(2).remove("a", cluster.route("a").claim).await.unwrap();
+    assert_eq!(cluster.nodes.each_ref().map(|node| node.service.list("a").len()), [1, 1, 0]);
+    cluster.settle("a").await;
+    assert_eq!(imports(&cluster), [0, 0, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_can_get_a_fixed_credential_instead_of_the_clients() {
+    let cluster = cluster_with(|options| options.replica_authorization = "Bearer fixed".parse().ok()).await;
+    let mut write = request("Append", "a", text("second"));
+    write.headers_mut().insert("authorization", "Bearer expiring".parse().unwrap());
+    cluster.attempt(1, None, write).await.unwrap();
+    cluster.settle("a").await;
+    let seen = cluster.nodes.each_ref().map(|node| node.service.last_write.lock().unwrap()["authorization"].clone());
+    assert_eq!(seen, ["Bearer expiring", "Bearer fixed", "Bearer fixed"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_silent_stream_ends_with_its_epoch() {
     let cluster = cluster().await;
     let watch = cluster.engine(0).read("a", cluster.route("a"), request("Watch", "a", Body::default())).await;

@@ -94,8 +94,12 @@ impl World {
         let (wish, node) = (running.wish, self.index(route.claim.primary.as_ref().unwrap()));
         let (call, caller) = match wish {
             Wish::Write { method, takes } => {
-                let write =
-                    Write { id: RequestId(call.into()), retry, request: Body::Request { method, value: call, takes } };
+                let write = Write {
+                    id: RequestId(call.into()),
+                    retry,
+                    transfer: Duration::ZERO,
+                    request: Body::Request { method, value: call, takes },
+                };
                 (Call::Write(route, write), Caller::Writer(attempt))
             }
             Wish::Read { messages } => (Call::Read(route), Caller::Reader { attempt, left: messages, held: [].into() }),

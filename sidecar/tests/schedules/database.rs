@@ -39,6 +39,8 @@ pub struct Database {
     pub removing: Option<usize>,
     /// The next acknowledgement is forgotten while its reply is on the way.
     pub forgets_next: bool,
+    /// Nodes that are no hosts any more, and whose data is still to be deleted.
+    pub deleting: BTreeSet<usize>,
     commits: i64,
     restores: i64,
     epochs: i64,
@@ -132,16 +134,22 @@ impl World {
 
     /// Deletes a replica's record, or assigns its node again as a learner. A restore would not know of a deletion.
     pub fn reassign(&mut self, node: usize) {
-        let (is_spare, rows) = (
-            self.primary() != Some(node) && self.database.rows.in_sync().any(|other| other != node),
-            &mut self.database.rows,
-        );
-        if !rows.hosts.insert(node) && is_spare {
+        let is_spare = self.primary() != Some(node) && self.database.rows.in_sync().any(|other| other != node);
+        let Database { rows, deleting, backups, .. } = &mut self.database;
+        if !deleting.contains(&node) && !rows.hosts.insert(node) && is_spare {
             rows.hosts.remove(&node);
             rows.replicas.remove(&node);
+            deleting.insert(node);
+            self.records.count("deleted replicas");
         }
-        self.database.backups.clear();
+        backups.clear();
         self.committed();
+    }
+
+    fn delete(&mut self, node: usize) {
+        let deleted = Caller::Copier(Box::new(move |world| _ = world.database.deleting.remove(&node)));
+        // Without the network: an order that arrives after the node was assigned again is an empty disk, which is another fault.
+        self.call(node, Call::Remove(self.claim()), deleted, ms(3_000));
     }
 
     /// Also stands for a rename, after which the old path is free, too. A new repository takes the path.
@@ -221,6 +229,9 @@ impl World {
         let is_forgotten = self.database.epochs > claim.epoch.number();
         if is_healthy(other) && (!is_healthy(primary) || !self.is_in_sync(primary) || is_forgotten) {
             return self.elect(other);
+        }
+        if is_healthy(other) && self.database.deleting.contains(&other) {
+            return self.delete(other);
         }
         if other != primary
             && self.database.rows.hosts.contains(&other)

@@ -209,6 +209,7 @@ fn is_repaired(world: &mut World, node: usize) {
     let right = world.nodes[node].disk.data.noise;
     world.nodes[node].disk.data.noise = world.number();
     world.completes(WRITE, ms(5_000));
+    world.nodes.iter_mut().for_each(|node| node.slower_by = ms(0));
     recovers(world);
     assert!(world.nodes[node].disk.data.noise == right, "corrupt data spreads");
 }
@@ -218,7 +219,9 @@ fn a_corrupt_replica_is_repaired(world: &mut World) {
 }
 
 fn a_corrupt_primary_is_outvoted(world: &mut World) {
-    is_repaired(world, world.roles()[0]);
+    let [primary, slow, _] = world.roles();
+    world.nodes[slow].slower_by = ms(2_000);
+    is_repaired(world, primary);
 }
 
 fn a_write_that_crashes_the_service_spares_the_third_node(world: &mut World) {

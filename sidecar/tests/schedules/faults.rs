@@ -136,7 +136,10 @@ impl World {
         (self.clients.is_poison_active, self.database.forgets_next) = (false, false);
         self.network.cut_until = Default::default();
         self.nodes.iter_mut().for_each(|node| node.dies_after = None);
-        assert!(self.run_until(ms(60_000), World::is_deciding), "the database does not recover");
+        assert!(
+            self.run_until(ms(60_000), |world| world.is_deciding() && world.database.deleting.is_empty()),
+            "the database does not recover"
+        );
         for node in 0..self.nodes.len() {
             if !self.database.rows.hosts.contains(&node) {
                 self.reassign(node);
@@ -203,7 +206,7 @@ impl World {
                 self.after(lasts, move |world| world.deliver(replica, Input::Import(claim, replaces)));
             }
             Fault::Reassignment if self.is_deciding() => self.reassign(any),
-            Fault::Removal if self.is_deciding() => self.remove(),
+            Fault::Removal if self.is_deciding() && self.database.deleting.is_empty() => self.remove(),
             Fault::ReplacedDisk if self.nodes.len() > 1 => self.replace_disk(node, disks),
             Fault::Freeze | Fault::Restore | Fault::Reassignment | Fault::Removal | Fault::ReplacedDisk => {}
         }

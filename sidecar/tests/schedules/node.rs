@@ -211,7 +211,7 @@ impl World {
                 self.send(node, ROUTER, move |world| world.attempt_ended(attempt, Ending::Responded));
             }
             Effect::Respond(_, request) => panic!("{request:?} is no response"),
-            Effect::CaughtUp(call) => {
+            Effect::Done(call) => {
                 let Some(Caller::Copier(record)) = memory.calls.remove(&call) else {
                     panic!("no copier waits for {call:?}")
                 };
@@ -233,6 +233,11 @@ impl World {
             }
             Effect::DropSnapshot(ticket) => _ = memory.snapshots.remove(&ticket),
             Effect::Import(ticket) => self.import(node, ticket),
+            Effect::Remove => self.work(node, ms(5), move |world| {
+                world.nodes[node].disk.data = Data::default();
+                Input::Removed(!world.chance(world.network.lost))
+            }),
+            Effect::Diverged(_) => self.records.count("divergences"),
             Effect::Send(to, message) => {
                 let first = disk.start.map_or(0, |start| start.index) + 1;
                 let entry = |index: u64| disk.entries[usize::try_from(index - first).unwrap()].clone();

@@ -111,7 +111,8 @@ impl World {
         }
         let holders = self.nodes.iter().filter(|node| node.has_lost_data || node.disk.data.values.starts_with(&shown));
         assert!(
-            holders.count() >= self.database.rows.replicas.len().div_ceil(2),
+            self.records.counted("deleted replicas") > 0
+                || holders.count() >= self.database.rows.replicas.len().div_ceil(2),
             "an acknowledged write is on too few nodes"
         );
     }

@@ -79,9 +79,7 @@ fn an_outdated_route_does_not_raise_the_write_quorum_of_other_calls() {
 fn a_replica_that_is_no_host_any_more_gets_no_data() {
     let mut world = cluster();
     world.reassign(2);
-    world.kill(2, false, ms(1));
-    world.nodes[2].disk = Disk::default();
-    world.run_for(ms(100));
+    assert!(world.run_until(ms(5_000), |world| world.database.deleting.is_empty()));
     world.completes(WRITE, ms(100)).unwrap();
     world.run_for(ms(60_000));
     assert!(world.nodes[2].disk.data.values.is_empty());

@@ -10,12 +10,7 @@ use crate::{
     protocol::{Call, Claim, RequestId, SnapshotHeader},
     wire::{self, Hello},
 };
-use bytes::Bytes;
-use futures_util::{
-    TryStreamExt as _,
-    future::BoxFuture,
-    stream::{self, BoxStream},
-};
+use futures_util::{TryStreamExt as _, stream};
 use quorate::rules::ids::Storage;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
@@ -29,17 +24,6 @@ const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(30);
 const STALLED_AFTER: Duration = Duration::from_secs(120);
 /// The number of rows that are read from the store at a time.
 const ROWS: usize = 64;
-
-/// The data of one repository, in a format of the service's choice. It is complete only if it ends without an error.
-pub type Data = BoxStream<'static, io::Result<Bytes>>;
-
-/// How a service exports and imports one repository.
-pub trait Snapshots: Send + Sync + 'static {
-    /// The state must be fixed when the first chunk is returned: writes go on from then.
-    fn export(&self, path: &str) -> Data;
-    /// Replaces the repository's data in one step, and only if `data` is complete. Must not return while the service may still do that.
-    fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>>;
-}
 
 /// The primary's side.
 pub(crate) async fn serve(

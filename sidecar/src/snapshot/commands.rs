@@ -1,7 +1,7 @@
-//! Snapshots by two commands, so that the service's code stays untouched.
+//! Snapshots by commands, so that the service's code stays untouched.
 
 use crate::{Data, Snapshots, payload::CHUNK};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{ffi::OsString, io, process::Stdio};
@@ -9,6 +9,7 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, Command},
 };
+use xxhash_rust::xxh3::Xxh3;
 
 /// Each is a program with its arguments, and finds the repository in the environment variable `QUORATE_PATH`. No shell is involved.
 #[derive(Debug, Clone)]
@@ -17,6 +18,10 @@ pub struct Commands {
     pub export: Vec<OsString>,
     /// Reads its standard input to the end, replaces the repository, and exits with 0. It is killed if the data is incomplete.
     pub import: Vec<OsString>,
+    /// Deletes the repository if it exists, and exits with 0.
+    pub remove: Vec<OsString>,
+    /// Writes anything that is equal exactly if the data is, and exits with 0. It may be long. Empty: replicas cannot be verified.
+    pub digest: Vec<OsString>,
 }
 
 /// A command with its children, which are killed if it is dropped before it has exited.
@@ -58,19 +63,42 @@ impl Drop for Running {
     }
 }
 
+fn output(words: &[OsString], path: &str) -> Data {
+    let running = match Running::start(words, path, Stdio::null(), Stdio::piped()) {
+        Ok(running) => running,
+        Err(error) => return stream::iter([Err(error)]).boxed(),
+    };
+    Box::pin(stream::try_unfold(running, async |mut running| {
+        let mut chunk = BytesMut::with_capacity(CHUNK);
+        if running.child.stdout.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.read_buf(&mut chunk).await? == 0 {
+            return running.succeeds().await.map(|()| None);
+        }
+        Ok(Some((chunk.freeze(), running)))
+    }))
+}
+
 impl Snapshots for Commands {
     fn export(&self, path: &str) -> Data {
-        let running = match Running::start(&self.export, path, Stdio::null(), Stdio::piped()) {
-            Ok(running) => running,
-            Err(error) => return stream::iter([Err(error)]).boxed(),
-        };
-        Box::pin(stream::try_unfold(running, async |mut running| {
-            let mut chunk = BytesMut::with_capacity(CHUNK);
-            if running.child.stdout.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.read_buf(&mut chunk).await? == 0 {
-                return running.succeeds().await.map(|()| None);
+        output(&self.export, path)
+    }
+
+    fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(output(&self.remove, path).try_for_each(|_| std::future::ready(Ok(()))))
+    }
+
+    fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>> {
+        if self.digest.is_empty() {
+            return Box::pin(async {
+                Err(io::Error::new(io::ErrorKind::Unsupported, "there is no command for digests"))
+            });
+        }
+        let (mut data, mut hash) = (output(&self.digest, path), Xxh3::new());
+        Box::pin(async move {
+            while let Some(chunk) = data.try_next().await? {
+                hash.update(&chunk);
             }
-            Ok(Some((chunk.freeze(), running)))
-        }))
+            Ok(hash.digest128().to_be_bytes().to_vec().into())
+        })
     }
 
     fn import(&self, path: &str, mut data: Data) -> BoxFuture<'static, io::Result<()>> {

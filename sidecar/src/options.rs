@@ -1,0 +1,41 @@
+//! What can be configured, with the defaults.
+
+use http::HeaderValue;
+use std::{collections::BTreeSet, num::NonZeroU64, time::Duration};
+
+/// The settings of an [`Engine`](crate::Engine). Without `Debug`, because one is a credential.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Options {
+    /// Entries are kept this long, so that a replica can replay them after a restart. Default: one hour.
+    pub log_age_max: Duration,
+    /// The size of all logs together, beyond which the oldest entries go at once. Default: 4 GiB.
+    pub log_bytes_max: u64,
+    /// The size of a write's request, and of its response. Default: 1 GiB.
+    pub write_bytes_max: u64,
+    /// A write that takes longer counts as a crash of the service. Default: ten minutes.
+    pub write_timeout: Duration,
+    /// How long a call waits for the service to become ready. Default: one second.
+    pub ready_timeout: Duration,
+    /// The rate of all snapshots that this node sends. Default: 100 MiB a second.
+    pub snapshot_bytes_per_second: NonZeroU64,
+    /// Methods whose responses may differ between replicas, as `/package.Service/Method`.
+    pub volatile_methods: BTreeSet<String>,
+    /// Replaces the client's `authorization` on replicas, which may execute a write after its token has expired.
+    pub replica_authorization: Option<HeaderValue>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            log_age_max: Duration::from_secs(3_600),
+            log_bytes_max: 4 << 30,
+            write_bytes_max: 1 << 30,
+            write_timeout: Duration::from_secs(600),
+            ready_timeout: Duration::from_secs(1),
+            snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
+            volatile_methods: BTreeSet::new(),
+            replica_authorization: None,
+        }
+    }
+}

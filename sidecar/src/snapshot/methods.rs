@@ -1,0 +1,116 @@
+//! Snapshots by the gRPC methods of `quorate.snapshot.v1.Snapshots`.
+
+use super::{
+    Data, Snapshots,
+    proto::{DigestRequest, ExportRequest, ImportRequest, RemoveRequest, snapshots_client::SnapshotsClient},
+};
+use crate::{payload::Body, service};
+use bytes::Bytes;
+use futures_util::{
+    Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
+use tokio::sync::oneshot;
+use tonic::{Code, Status};
+use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
+
+/// Above the 16 MiB that the `.proto` allows.
+const MESSAGE_MAX: usize = 17 << 20;
+
+type Channel = BoxCloneSyncService<Request<tonic::body::Body>, Response<tonic::body::Body>, Status>;
+
+/// Calls the service's own methods.
+#[derive(Clone)]
+pub struct Methods(SnapshotsClient<Channel>);
+
+impl Methods {
+    /// Takes what [`Ports::service`](crate::Ports::service) does.
+    pub fn new<S, B>(service: S) -> Self
+    where
+        S: tower::Service<Request<Body>, Response = Response<B>, Error: Into<BoxError>, Future: Send>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let request = |request: Request<tonic::body::Body>| request.map(|body| Body::new(body.map_err(Into::into)));
+        let response = |response: Response<Body>| response.map(tonic::body::Body::new);
+        let service = service::boxed(service).map_request(request).map_response(response).map_err(Status::from_error);
+        Self(SnapshotsClient::new(BoxCloneSyncService::new(service)).max_decoding_message_size(MESSAGE_MAX))
+    }
+}
+
+/// Hides the trait object, with which the compiler cannot prove that the call is `Send`.
+struct Messages(BoxStream<'static, ImportRequest>);
+
+impl Stream for Messages {
+    type Item = ImportRequest;
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ImportRequest>> {
+        self.0.poll_next_unpin(context)
+    }
+}
+
+fn failed(method: &'static str) -> impl Fn(Status) -> io::Error + Copy {
+    move |status| match status.code() {
+        Code::Unimplemented => io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!("the service has no method quorate.snapshot.v1.Snapshots/{method}"),
+        ),
+        code => io::Error::other(format!("the service's {method} has failed with {code:?}: {}", status.message())),
+    }
+}
+
+impl Snapshots for Methods {
+    fn export(&self, path: &str) -> Data {
+        let (mut client, request) = (self.0.clone(), ExportRequest { path: path.to_owned() });
+        let replies = async move { client.export(request).await.map(tonic::Response::into_inner) };
+        replies.try_flatten_stream().map_ok(|reply| reply.data.into()).map_err(failed("Export")).boxed()
+    }
+
+    fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>> {
+        let (mut client, path, (ended, mut end)) = (self.0.clone(), path.to_owned(), oneshot::channel());
+        let messages = stream::unfold(Some((path, data, ended)), |state| async move {
+            let (path, mut data, ended) = state?;
+            match data.try_next().await {
+                Ok(Some(chunk)) => Some((
+                    ImportRequest { path: path.clone(), data: chunk.into(), is_last: false },
+                    Some((path, data, ended)),
+                )),
+                // Once the call is over for the sidecar, the service must not get its last message.
+                Ok(None) => {
+                    ended.send(Ok(())).ok().map(|()| (ImportRequest { path, data: Vec::new(), is_last: true }, None))
+                }
+                Err(error) => ended.send(Err(error)).ok().and(None),
+            }
+        });
+        let messages = Messages(messages.boxed());
+        Box::pin(async move {
+            let imported = client.import(messages).await.map(drop).map_err(failed("Import"));
+            match end.try_recv() {
+                Ok(sent) => sent.and(imported),
+                Err(_) => {
+                    imported.and(Err(io::Error::other("the service's Import has responded before the last message")))
+                }
+            }
+        })
+    }
+
+    fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>> {
+        let (mut client, request) = (self.0.clone(), RemoveRequest { path: path.to_owned() });
+        Box::pin(async move { client.remove(request).await.map(drop).map_err(failed("Remove")) })
+    }
+
+    fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>> {
+        let (mut client, request) = (self.0.clone(), DigestRequest { path: path.to_owned() });
+        Box::pin(async move { Ok(client.digest(request).await.map_err(failed("Digest"))?.into_inner().digest.into()) })
+    }
+}

@@ -1,0 +1,34 @@
+//! Whole repositories: how a service offers them, by gRPC methods or by commands, and how they travel.
+
+mod commands;
+mod methods;
+mod transfer;
+
+/// The code for `proto/quorate/snapshot/v1/snapshot.proto`.
+#[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::unwrap_used, reason = "generated")]
+pub mod proto {
+    include!("generated.rs");
+}
+
+pub use commands::Commands;
+pub use methods::Methods;
+pub(crate) use transfer::{fetch, import, serve};
+
+use bytes::Bytes;
+use futures_util::{future::BoxFuture, stream::BoxStream};
+use std::io;
+
+/// The data of one repository, in a format of the service's choice. It is complete only if it ends without an error.
+pub type Data = BoxStream<'static, io::Result<Bytes>>;
+
+/// How a service exports and imports one repository.
+pub trait Snapshots: Send + Sync + 'static {
+    /// The state must be fixed when the first chunk is returned: writes go on from then.
+    fn export(&self, path: &str) -> Data;
+    /// Replaces the repository's data in one step, and only if `data` is complete. Must not return while the service may still do that.
+    fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>>;
+    /// Deletes the repository, if it exists. Must not return while the service may still do that.
+    fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>>;
+    /// Equal on two replicas exactly if their data is. Fails with [`io::ErrorKind::Unsupported`] if the service has none.
+    fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>>;
+}
