@@ -13,11 +13,15 @@ type RouterKey = Key<RouterOptions>;
 const METHODS: &str = "a list of methods such as \"/package.Service/Method\", with * for any text";
 
 fn add_methods(methods: &mut Vec<String>, value: &Value) -> Option<()> {
-    // Checked here, too, so that the error names the spelling of the key that the file has.
-    let method = |method: &Value| method.as_str().filter(|method| method.starts_with('/')).map(str::to_owned);
-    let listed: Option<Vec<_>> = value.as_array()?.iter().map(method).collect();
+    let listed: Option<Vec<_>> = value.as_array()?.iter().map(|method| method.as_str().map(str::to_owned)).collect();
     methods.extend(listed?);
     Some(())
+}
+
+/// A later check would name the field, which has the key's old spelling.
+fn add_idempotent(to: &mut RouterOptions, value: &Value) -> Option<()> {
+    let is_method = |method: &Value| method.as_str().is_some_and(|method| method.starts_with('/'));
+    value.as_array()?.iter().all(is_method).then(|| add_methods(&mut to.repeatable, value))?
 }
 
 /// The table `[router]` of the daemon's configuration.
@@ -76,7 +80,7 @@ const KEYS: &[RouterKey] = &[
     ),
     RouterKey::new(
         "idempotent",
-        Other(METHODS, |to, value| add_methods(&mut to.repeatable, value), |_| String::new()),
+        Other(METHODS, add_idempotent, |_| String::new()),
         "Unary writes that may be applied twice. The router retries them when their outcome is unknown, so failovers do not fail them.",
     ),
     RouterKey::new(

@@ -177,6 +177,10 @@ mod starts {
         supervisor.repository_create(&repository).await.unwrap();
         let target = Target::Path("v".parse().unwrap(), "r".parse().unwrap());
         let ask = async |freshness| supervisor.lookup(&target, freshness).await;
+        // The report of the creation would remove the entry again.
+        let created = std::time::Instant::now();
+        let is_reported = || supervisor.feed_lag().is_some_and(|lag| lag < created.elapsed());
+        wait::until("the change feed has caught up", Duration::from_secs(60), is_reported).await;
         let is_cached = async || ask(Freshness::Cached).await.is_ok_and(|answer| answer.source == Source::Memory);
         wait::until_async("it is cached", Duration::from_secs(60), is_cached).await;
 

@@ -113,9 +113,10 @@ fn a_token_that_is_no_hash_is_refused_without_being_repeated() {
 
 #[test]
 fn an_empty_value_leaves_a_key_unset_but_turns_the_socket_off() {
-    let text = "server = { listen = '', probes = '', socket = '' }\nrouter = { listen = '', field = '', threads = '' }";
+    let text = "server = { listen = '', probes = '' }\nrouter = { listen = '', field = '', threads = '' }";
     let settings = read(text, &[]).unwrap();
-    assert_eq!((settings.listen, settings.probes, settings.socket()), (None, None, None));
+    assert_eq!((settings.listen, settings.probes), (None, None));
+    assert_eq!(read("server = { listen = '127.0.0.1:1', socket = '' }", &[]).unwrap().socket(), None);
     assert_eq!(settings.router, Some(RouterOptions::default()));
 }
 

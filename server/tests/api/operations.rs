@@ -144,7 +144,8 @@ async fn a_drain_a_pause_and_their_reasons_are_shown() {
     // The primary fails, and is not replaced.
     let primary = world.get("/api/v1/primary?path=a.git").await["data"]["storage"].as_str().unwrap().to_owned();
     world.dies(&primary);
-    let explained = world.until("/api/v1/explain?path=a.git", |data| data["writable"] == false).await;
+    let is_down = |data: &Value| data["writable"] == false && data["replicas"].to_string().contains("unhealthy");
+    let explained = world.until("/api/v1/explain?path=a.git", is_down).await;
     assert!(explained["data"]["headline"].as_str().unwrap().contains("paused by alice"), "{explained}");
     assert!(explained["data"]["fixes"][0].as_str().unwrap().starts_with("quorate switchover a.git --to g"));
     world.done("3", &json!({ "do": "resume" })).await;
