@@ -2,16 +2,18 @@
 
 use crate::{
     engine::{Error, Shared},
-    link::{Buffered, Link},
+    link::Link,
     payload::Payload,
     protocol::{Call, CallId, Effect, Entry, Input, Message, Refusal, Replica, SnapshotHeader, Suspended},
-    service, snapshot,
+    service,
+    snapshot::{self, Fetched},
     store::{self, Head, Responses, Store, Trim},
 };
+use futures_util::FutureExt as _;
 use quorate::rules::{ids::Storage, time::Timestamp};
-use std::{collections::HashMap, io, ops::Range, sync::Arc, time::Duration};
+use std::{collections::HashMap, io, ops::Range, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     task::{AbortHandle, JoinSet},
     time::timeout,
 };
@@ -35,7 +37,7 @@ pub(crate) enum Event {
         _permit: OwnedSemaphorePermit,
     },
     Call(CallId, Call<Payload>, mpsc::UnboundedSender<Result<Notice, Error>>),
-    Fetched(u64, Option<(SnapshotHeader, Buffered)>),
+    Fetched(u64, Option<(SnapshotHeader, Fetched)>),
     Trim(Trim),
     /// The sender is dropped when the replica knows.
     NewEra(mpsc::Sender<()>),
@@ -50,7 +52,7 @@ pub(crate) enum Notice {
     Export {
         header: SnapshotHeader,
         responses: Responses,
-        pause: OnDrop,
+        pause: oneshot::Sender<()>,
     },
 }
 
@@ -60,20 +62,17 @@ pub(crate) struct Mailbox {
     messages: Arc<Semaphore>,
 }
 
-/// Posts an input when it is dropped.
-pub(crate) struct OnDrop(Mailbox, Option<Box<Input<Payload>>>);
-
-impl Drop for OnDrop {
-    fn drop(&mut self) {
-        self.1.take().into_iter().for_each(|input| self.0.input(*input));
-    }
-}
-
 /// A call in progress, which ends when this is dropped.
 pub(crate) struct Caller {
     id: CallId,
     notices: mpsc::UnboundedReceiver<Result<Notice, Error>>,
-    ended: OnDrop,
+    mailbox: Mailbox,
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        self.mailbox.input(Input::Ended(self.id));
+    }
 }
 
 impl Caller {
@@ -83,7 +82,7 @@ impl Caller {
 
     /// Waits until what the read has got from the service may leave.
     pub(crate) async fn confirm(&mut self) -> Result<(), Error> {
-        self.ended.0.input(Input::Seen(self.id));
+        self.mailbox.input(Input::Seen(self.id));
         self.next().await.map(drop)
     }
 }
@@ -112,13 +111,13 @@ impl Mailbox {
     pub(crate) fn call(self, call: Call<Payload>) -> Caller {
         let (id, (sender, notices)) = (CallId(random()), mpsc::unbounded_channel());
         self.post(Event::Call(id, call, sender));
-        Caller { id, notices, ended: OnDrop(self, Some(Box::new(Input::Ended(id)))) }
+        Caller { id, notices, mailbox: self }
     }
 }
 
 enum Snapshot {
     Fetching(AbortHandle),
-    Arrived(Buffered),
+    Arrived(Fetched),
 }
 
 struct Driver {
@@ -143,7 +142,8 @@ pub(crate) async fn run(
 ) {
     let (head, callers, snapshots, own_links, work, fetches) = Default::default();
     let mut driver = Driver { shared, path, mailbox, head, callers, snapshots, own_links, work, fetches };
-    let Err(error) = driver.serve(suspended, &mut events).await else { return };
+    let served = AssertUnwindSafe(driver.serve(suspended, &mut events)).catch_unwind().await;
+    let Err(error) = served.unwrap_or_else(|_| Err(io::Error::other("its task has panicked"))) else { return };
     tracing::error!(%error, path = &*driver.path, "the log of a repository has failed");
     let waiting = std::iter::from_fn(|| events.try_recv().ok());
     let waiting = waiting.filter_map(|event| if let Event::Call(.., caller) = event { Some(caller) } else { None });
@@ -272,7 +272,8 @@ impl Driver {
             Effect::Done(call) => self.finish(call, Ok(Notice::Proceed)),
             Effect::Refuse(call, why) => self.finish(call, Err(Error::Refused(why))),
             Effect::Export(call, header) => {
-                let pause = OnDrop(self.mailbox.clone(), Some(Box::new(Input::ExportFixed(call))));
+                let (pause, ended) = oneshot::channel();
+                self.work.spawn(ended.map(move |_| Input::ExportFixed(call)));
                 self.finish(
                     call,
                     Ok(Notice::Export { header, responses: shared.store.responses(self.head.log), pause }),
@@ -290,13 +291,18 @@ impl Driver {
                 if let Some(Snapshot::Fetching(fetching)) = self.snapshots.remove(&ticket) {
                     fetching.abort();
                 }
+                self.on_disk(move |store, _, _| store.discard_responses(ticket)).await?;
             }
             Effect::Import(ticket) => {
                 let Some(Snapshot::Arrived(stream)) = self.snapshots.remove(&ticket) else {
                     return Ok(Some(Input::Imported(false)));
                 };
                 self.work.spawn(async move {
-                    let imported = snapshot::import(&shared, &path, ticket, stream).await;
+                    let imported =
+                        timeout(shared.options.import_timeout, snapshot::import(&shared, &path, ticket, stream))
+                            .await
+                            .map_err(io::Error::from)
+                            .flatten();
                     Input::Imported(
                         imported
                             .inspect_err(|error| tracing::warn!(%error, path = &*path, "an import has failed"))
@@ -306,7 +312,10 @@ impl Driver {
             }
             Effect::Remove => {
                 self.work.spawn(async move {
-                    let removed = shared.snapshots.remove(&path).await;
+                    let removed = timeout(shared.options.import_timeout, shared.snapshots.remove(&path))
+                        .await
+                        .map_err(io::Error::from)
+                        .flatten();
                     Input::Removed(
                         removed
                             .inspect_err(|error| tracing::warn!(%error, path = &*path, "a removal has failed"))

@@ -8,7 +8,7 @@ use crate::{
     protocol::{self, Call, Claim, Input, Refusal, Reply, RequestId, Retry, Route, State, Write},
     repositories::Repositories,
     service::{self, Service},
-    snapshot::{self, Snapshots},
+    snapshot::{self, Snapshots, TRANSFERS_MAX},
     store::{Store, Sweeper},
     wire::{self, Hello},
 };
@@ -27,7 +27,7 @@ use std::{
 };
 use tokio::{
     io::BufStream,
-    sync::{mpsc, watch},
+    sync::{Semaphore, mpsc, watch},
     time::{Instant, sleep, timeout},
 };
 use tower::{BoxError, Service as _};
@@ -94,9 +94,11 @@ pub(crate) struct Shared {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) supervisors: mpsc::Sender<(Arc<str>, protocol::Request)>,
     pub(crate) repositories: Repositories,
+    pub(crate) exports: Semaphore,
+    pub(crate) imports: Arc<Semaphore>,
     pub(crate) exports_free_from: Mutex<Instant>,
     links: Mutex<HashMap<Storage, Link>>,
-    /// The same moment on the monotonic clock and since the Unix epoch.
+    /// The same moment on the monotonic clock and on the store's.
     opened: Instant,
     opened_at: Timestamp,
     /// Closes when the engine is dropped.
@@ -161,16 +163,18 @@ impl Engine {
         let shared = Arc::new(Shared {
             name,
             options,
+            opened_at: store.time()?,
             store: Arc::new(store),
             service: service::boxed(service),
             snapshots,
             network,
             supervisors,
             repositories: Repositories::default(),
+            exports: Semaphore::new(TRANSFERS_MAX),
+            imports: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             exports_free_from: Mutex::new(Instant::now()),
             links: Mutex::default(),
             opened: Instant::now(),
-            opened_at: Timestamp(SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?),
             is_open,
         });
         shared.spawn(sweep(Arc::clone(&shared)));
@@ -190,7 +194,10 @@ impl Engine {
     ) -> Result<Response<Body>, Error> {
         let (shared, arrived, (mut head, body)) = (&self.shared, Instant::now(), request.into_parts());
         head.headers.remove("grpc-timeout");
-        head.headers.insert("quorate-time", u64::try_from(shared.now().0.as_millis()).unwrap_or(u64::MAX).into());
+        head.headers.insert(
+            "quorate-time",
+            u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX).into(),
+        );
         head.headers.insert("quorate-seed", random().into());
         let (mut request, _) =
             match shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await {

@@ -32,4 +32,4 @@ pub use engine::{Engine, Error, Order, Ports};
 pub use link::{Network, Stream};
 pub use options::Options;
 pub use payload::Body;
-pub use snapshot::{Commands, Data, Methods, Snapshots, proto};
+pub use snapshot::{CommandLines, Commands, Data, Methods, Snapshots, proto};

@@ -5,7 +5,7 @@ use crate::{
     payload::Payload,
     protocol::{Entry, Message, WINDOW},
     store::payloads,
-    wire::{self, Hello},
+    wire::{self, Hello, unless_stalled},
 };
 use futures_util::future::BoxFuture;
 use quorate::rules::{backoff::Backoff, ids::Storage};
@@ -27,7 +27,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Opens streams to other engines, which pass them to [`Engine::accept`](crate::Engine::accept).
 pub trait Network: Send + Sync + 'static {
-    /// The stream must be authenticated, and must fail when its other end has gone silent.
+    /// The stream must be authenticated.
     fn connect(&self, to: &Storage) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 }
 
@@ -37,7 +37,7 @@ type Outgoing = (Arc<str>, Message<Vec<Entry<Payload>>>);
 pub(crate) async fn open(shared: &Shared, to: &Storage, hello: &Hello) -> io::Result<Buffered> {
     let mut stream = BufStream::new(timeout(CONNECT_WITHIN, shared.network.connect(to)).await??);
     wire::write(&mut stream, hello).await?;
-    stream.flush().await?;
+    unless_stalled(stream.flush()).await?;
     Ok(stream)
 }
 
@@ -94,13 +94,13 @@ async fn pump(mut stream: Buffered, mut next: Outgoing, queue: &mut mpsc::Receiv
             }
         }
         if queue.is_empty() {
-            stream.flush().await?;
+            unless_stalled(stream.flush()).await?;
         }
         next = tokio::select! {
             biased;
             next = queue.recv() => match next {
                 Some(next) => next,
-                None => return stream.shutdown().await,
+                None => return unless_stalled(stream.shutdown()).await,
             },
             _ = stream.read_u8() => return Err(io::ErrorKind::ConnectionReset.into()),
         };

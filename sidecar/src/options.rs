@@ -9,7 +9,8 @@ use std::{collections::BTreeSet, num::NonZeroU64, time::Duration};
 pub struct Options {
     /// Entries are kept this long, so that a replica can replay them after a restart. Default: one hour.
     pub log_age_max: Duration,
-    /// The size of all logs together, beyond which the oldest entries go at once. Default: 4 GiB.
+    /// The size of all logs together, beyond which the oldest entries go at once. Default: 4 GiB. The responses of the last ten
+    /// minutes are kept beside it.
     pub log_bytes_max: u64,
     /// The size of a write's request, and of its response. Default: 1 GiB.
     pub write_bytes_max: u64,
@@ -17,6 +18,8 @@ pub struct Options {
     pub write_timeout: Duration,
     /// How long a call waits for the service to become ready. Default: one second.
     pub ready_timeout: Duration,
+    /// An import or a removal that takes longer is given up. Default: one hour.
+    pub import_timeout: Duration,
     /// The rate of all snapshots that this node sends. Default: 100 MiB a second.
     pub snapshot_bytes_per_second: NonZeroU64,
     /// Methods whose responses may differ between replicas, as `/package.Service/Method`.
@@ -33,6 +36,7 @@ impl Default for Options {
             write_bytes_max: 1 << 30,
             write_timeout: Duration::from_secs(600),
             ready_timeout: Duration::from_secs(1),
+            import_timeout: Duration::from_secs(3_600),
             snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
             volatile_methods: BTreeSet::new(),
             replica_authorization: None,

@@ -8,6 +8,7 @@ use http_body_util::{BodyExt as _, StreamBody, combinators::UnsyncBoxBody};
 use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -138,7 +139,7 @@ impl Spool {
         if directory.exists() {
             fs::remove_dir_all(&directory)?;
         }
-        fs::create_dir(&directory)?;
+        fs::DirBuilder::new().mode(0o700).create(&directory)?;
         Ok(Self(directory))
     }
 
@@ -193,8 +194,8 @@ impl Spool {
 
     pub(crate) async fn create(&self) -> io::Result<(SpoolFile, File)> {
         let name = self.new_name();
-        let file = File::create_new(name.path()).await?;
-        Ok((name, file))
+        // If this future is dropped, the name must be removed after the file was created.
+        tokio::task::spawn_blocking(|| fs::File::create_new(name.path()).map(|file| (name, file.into()))).await?
     }
 }
 

@@ -7,11 +7,17 @@ use crate::{
 use futures_util::TryStreamExt as _;
 use quorate::rules::ids::Storage;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::{io, pin::pin, sync::Arc};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// Far above an entry with two inline bodies and a megabyte of metadata each.
 const FRAME_MAX: u32 = 16 << 20;
+/// How long a transfer may make no progress. No transport notices a frozen process.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+
+pub(crate) async fn unless_stalled<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(STALLED_AFTER, step).await?
+}
 
 /// The first frame of a stream, from the engine that has opened it.
 #[derive(Serialize, Deserialize)]
@@ -37,8 +43,8 @@ pub(crate) fn invalid(why: impl ToString) -> io::Error {
 }
 
 pub(crate) async fn write_bytes(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-    to.write_u32(u32::try_from(bytes.len()).map_err(invalid)?).await?;
-    to.write_all(bytes).await
+    unless_stalled(to.write_u32(u32::try_from(bytes.len()).map_err(invalid)?)).await?;
+    unless_stalled(to.write_all(bytes)).await
 }
 
 pub(crate) async fn read_bytes(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
@@ -47,7 +53,7 @@ pub(crate) async fn read_bytes(from: &mut (impl AsyncRead + Unpin)) -> io::Resul
         return Err(invalid(format!("a frame has {length} bytes, and {FRAME_MAX} are allowed")));
     }
     let mut bytes = vec![0; length as usize];
-    from.read_exact(&mut bytes).await?;
+    unless_stalled(from.read_exact(&mut bytes)).await?;
     Ok(bytes)
 }
 
@@ -64,7 +70,7 @@ pub(crate) async fn write_body(to: &mut (impl AsyncWrite + Unpin), payload: &Pay
     let (mut chunks, mut length) = (pin!(file.chunks()), 0);
     while let Some(chunk) = chunks.try_next().await? {
         length += chunk.len() as u64;
-        to.write_all(&chunk).await?;
+        unless_stalled(to.write_all(&chunk)).await?;
     }
     if length != payload.length {
         return Err(invalid(format!("a body in the log has {length} bytes instead of {}", payload.length)));
@@ -79,9 +85,11 @@ pub(crate) async fn read_body(
 ) -> io::Result<()> {
     if payload.needs_file() {
         let (name, mut file) = spool.create().await?;
-        let mut body = tokio::io::BufReader::with_capacity(payload::CHUNK, from.take(payload.length));
-        if tokio::io::copy_buf(&mut body, &mut file).await? != payload.length {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        let (mut left, mut buffer) = (payload.length, vec![0; payload::CHUNK]);
+        while left > 0 {
+            let chunk = &mut buffer[..usize::try_from(left).unwrap_or(usize::MAX).min(payload::CHUNK)];
+            left -= unless_stalled(from.read_exact(chunk)).await? as u64;
+            file.write_all(chunk).await?;
         }
         payload::finish(file).await?;
         payload.file = Some(Arc::new(name));

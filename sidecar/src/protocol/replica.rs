@@ -80,8 +80,8 @@ impl<B: Clone> Replica<B> {
         }
     }
 
-    /// `now` must not go back within a process. It counts from the Unix epoch, because
-    /// [`Durable::requests_since`](super::Durable::requests_since) outlives the process.
+    /// `now` must not go back within a process, and must never run faster than time does, not even from one process to the next:
+    /// [`Durable::requests_since`](super::Durable::requests_since) is on that clock. It starts above [`REQUEST_TTL`](super::REQUEST_TTL).
     pub fn handle(&mut self, now: Timestamp, input: Input<B>) -> Output<B> {
         let mut step = Step { now, output: Output { effects: Vec::new(), wake: None } };
         self.accept(&mut step, input);

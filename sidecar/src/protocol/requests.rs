@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// How long the driver keeps a row of the request table, at least.
 pub const REQUEST_TTL: Duration = Duration::from_secs(600);
-/// How long the head of a retry may take from its router to the primary, together with any step of the primary's clock.
+/// How long the head of a retry may take from its router to the primary.
 pub const TRANSIT_MAX: Duration = Duration::from_secs(10);
 /// The number of crashes of the service after which a write is not tried on another node.
 const CRASHES_MAX: u8 = 2;

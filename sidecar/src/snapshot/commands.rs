@@ -1,10 +1,20 @@
 //! Snapshots by commands, so that the service's code stays untouched.
 
-use crate::{Data, Snapshots, payload::CHUNK};
+use crate::{
+    Data, Snapshots,
+    payload::{CHUNK, Spool},
+};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use rustix::process::{Pid, Signal, kill_process_group};
-use std::{ffi::OsString, io, process::Stdio};
+use std::{
+    ffi::OsString,
+    fs::{self, File, TryLockError},
+    io,
+    path::PathBuf,
+    process::Stdio,
+    sync::Arc,
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, Command},
@@ -13,15 +23,58 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Each is a program with its arguments, and finds the repository in the environment variable `QUORATE_PATH`. No shell is involved.
 #[derive(Debug, Clone)]
-pub struct Commands {
+pub struct CommandLines {
     /// Writes the repository to its standard output, and exits with 0.
     pub export: Vec<OsString>,
-    /// Reads its standard input to the end, replaces the repository, and exits with 0. It is killed if the data is incomplete.
+    /// Replaces the repository by its standard input, which is a file with the complete export, and exits with 0.
     pub import: Vec<OsString>,
     /// Deletes the repository if it exists, and exits with 0.
     pub remove: Vec<OsString>,
     /// Writes anything that is equal exactly if the data is, and exits with 0. It may be long. Empty: replicas cannot be verified.
     pub digest: Vec<OsString>,
+}
+
+/// Runs [`CommandLines`].
+///
+/// A command outlives a sidecar that is killed. So `import` and `remove` hold a lock on their standard input, which they must not close,
+/// and the next sidecar does not start beside them.
+pub struct Commands {
+    lines: CommandLines,
+    inputs: Arc<Spool>,
+}
+
+impl Commands {
+    /// `directory` is for their inputs alone, and needs room for the imports in progress. Fails with
+    /// [`io::ErrorKind::ResourceBusy`] while a command of an earlier process runs.
+    pub fn open(directory: PathBuf, lines: CommandLines) -> io::Result<Self> {
+        for input in fs::read_dir(&directory).into_iter().flatten() {
+            let input = input?.path();
+            match File::open(&input)?.try_lock() {
+                Err(TryLockError::WouldBlock) => {
+                    let why =
+                        format!("a snapshot command of an earlier process still runs, and reads {}", input.display());
+                    return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
+                }
+                locked => locked?,
+            }
+        }
+        Ok(Self { lines, inputs: Arc::new(Spool::open(directory)?) })
+    }
+
+    /// Runs a command that changes the repository, once its input is complete.
+    fn change(&self, words: &[OsString], path: &str, mut data: Data) -> BoxFuture<'static, io::Result<()>> {
+        let (inputs, words, path) = (Arc::clone(&self.inputs), words.to_vec(), path.to_owned());
+        Box::pin(async move {
+            let (name, mut file) = inputs.create().await?;
+            while let Some(chunk) = data.try_next().await? {
+                file.write_all(&chunk).await?;
+            }
+            file.flush().await?;
+            let input = File::open(name.path())?;
+            input.try_lock()?;
+            Running::start(&words, &path, input.into(), Stdio::null())?.succeeds().await
+        })
+    }
 }
 
 /// A command with its children, which are killed if it is dropped before it has exited.
@@ -41,12 +94,6 @@ impl Running {
         }
     }
 
-    fn kill(&self) {
-        if let Some(group) = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
-
     async fn succeeds(&mut self) -> io::Result<()> {
         let status = self.child.wait().await?;
         if status.success() {
@@ -59,7 +106,9 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.kill();
+        if let Some(group) = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
     }
 }
 
@@ -79,20 +128,20 @@ fn output(words: &[OsString], path: &str) -> Data {
 
 impl Snapshots for Commands {
     fn export(&self, path: &str) -> Data {
-        output(&self.export, path)
+        output(&self.lines.export, path)
     }
 
     fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>> {
-        Box::pin(output(&self.remove, path).try_for_each(|_| std::future::ready(Ok(()))))
+        self.change(&self.lines.remove, path, stream::empty().boxed())
     }
 
     fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>> {
-        if self.digest.is_empty() {
+        if self.lines.digest.is_empty() {
             return Box::pin(async {
                 Err(io::Error::new(io::ErrorKind::Unsupported, "there is no command for digests"))
             });
         }
-        let (mut data, mut hash) = (output(&self.digest, path), Xxh3::new());
+        let (mut data, mut hash) = (output(&self.lines.digest, path), Xxh3::new());
         Box::pin(async move {
             while let Some(chunk) = data.try_next().await? {
                 hash.update(&chunk);
@@ -101,28 +150,7 @@ impl Snapshots for Commands {
         })
     }
 
-    fn import(&self, path: &str, mut data: Data) -> BoxFuture<'static, io::Result<()>> {
-        let running = Running::start(&self.import, path, Stdio::piped(), Stdio::null());
-        Box::pin(async move {
-            // Its input closes only after the kill, also if this future is dropped: the command must not see an end.
-            let mut running = running?;
-            let input = running.child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
-            let fed = async {
-                while let Some(chunk) = data.try_next().await? {
-                    input.write_all(&chunk).await?;
-                }
-                Ok(())
-            };
-            let fed: io::Result<()> = fed.await;
-            if fed.is_err() {
-                running.kill();
-            }
-            let exited = running.succeeds().await;
-            match fed {
-                // The command's exit code says why it stopped reading.
-                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => exited.and(Err(error)),
-                fed => fed.and(exited),
-            }
-        })
+    fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>> {
+        self.change(&self.lines.import, path, data)
     }
 }

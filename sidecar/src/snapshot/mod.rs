@@ -10,9 +10,9 @@ pub mod proto {
     include!("generated.rs");
 }
 
-pub use commands::Commands;
+pub use commands::{CommandLines, Commands};
 pub use methods::Methods;
-pub(crate) use transfer::{fetch, import, serve};
+pub(crate) use transfer::{Fetched, TRANSFERS_MAX, fetch, import, serve};
 
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};

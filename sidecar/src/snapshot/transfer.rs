@@ -8,20 +8,21 @@ use crate::{
     link::{self, Buffered},
     payload::{CHUNK, Payload},
     protocol::{Call, Claim, RequestId, SnapshotHeader},
-    wire::{self, Hello},
+    wire::{self, Hello, unless_stalled},
 };
 use futures_util::{TryStreamExt as _, stream};
 use quorate::rules::ids::Storage;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     io::AsyncWriteExt as _,
+    sync::OwnedSemaphorePermit,
     time::{Instant, sleep_until, timeout},
 };
 
 /// How long writes may pause for the first byte of an export.
 const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(30);
-/// How long a transfer may make no progress.
-const STALLED_AFTER: Duration = Duration::from_secs(120);
+/// Maximum number of snapshots that a node sends at a time, and that it receives.
+pub(crate) const TRANSFERS_MAX: usize = 32;
 /// The number of rows that are read from the store at a time.
 const ROWS: usize = 64;
 
@@ -33,6 +34,7 @@ pub(crate) async fn serve(
     claim: Claim,
     mut stream: Buffered,
 ) -> io::Result<()> {
+    let _turn = timeout(shared.options.write_timeout, shared.exports.acquire()).await?;
     let mut call = shared.repositories.mailbox(shared, path).call(Call::Export(claim, from));
     let Ok(Notice::Export { header, mut responses, pause }) =
         timeout(shared.options.write_timeout, call.next()).await?
@@ -43,7 +45,7 @@ pub(crate) async fn serve(
     let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await??;
     drop(pause);
     wire::write(&mut stream, &header).await?;
-    stream.flush().await?;
+    unless_stalled(stream.flush()).await?;
     loop {
         let rows;
         (rows, responses) = shared
@@ -53,7 +55,7 @@ pub(crate) async fn serve(
             break;
         }
         for row in &rows {
-            timeout(STALLED_AFTER, wire::write(&mut stream, &Some(row))).await??;
+            wire::write(&mut stream, &Some(row)).await?;
             wire::write_body(&mut stream, &row.1).await?;
         }
     }
@@ -61,13 +63,13 @@ pub(crate) async fn serve(
     while let Some(data_chunk) = next {
         for chunk in data_chunk.chunks(CHUNK) {
             sleep_until(turn(shared, chunk.len())).await;
-            timeout(STALLED_AFTER, wire::write_bytes(&mut stream, chunk)).await??;
+            wire::write_bytes(&mut stream, chunk).await?;
         }
-        timeout(STALLED_AFTER, stream.flush()).await??;
-        next = timeout(STALLED_AFTER, data.try_next()).await??;
+        unless_stalled(stream.flush()).await?;
+        next = unless_stalled(data.try_next()).await?;
     }
     wire::write_bytes(&mut stream, &[]).await?;
-    stream.shutdown().await
+    unless_stalled(stream.shutdown()).await
 }
 
 /// When so many bytes may be sent. All exports share the rate.
@@ -78,26 +80,33 @@ fn turn(shared: &Shared, bytes: usize) -> Instant {
     turn
 }
 
+/// A snapshot whose header has arrived.
+pub(crate) struct Fetched {
+    stream: Buffered,
+    _turn: OwnedSemaphorePermit,
+}
+
 /// Asks the primary, and reads the header.
-pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Result<(SnapshotHeader, Buffered)> {
+pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Result<(SnapshotHeader, Fetched)> {
+    let _turn = Arc::clone(&shared.imports).acquire_owned().await.map_err(io::Error::other)?;
     let primary = claim.primary.clone().ok_or(io::ErrorKind::NotFound)?;
     let hello = Hello::Export { from: shared.name.clone(), path: path.to_owned(), claim };
     let mut stream = link::open(shared, &primary, &hello).await?;
     let header = timeout(shared.options.write_timeout + FIRST_BYTE_WITHIN, wire::read(&mut stream)).await??;
-    Ok((header, stream))
+    Ok((header, Fetched { stream, _turn }))
 }
 
 /// Stores the request table under the number of the next log, and has the service import the rest.
-pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, mut stream: Buffered) -> io::Result<()> {
-    while let Some((id, mut response)) =
-        timeout(STALLED_AFTER, wire::read::<Option<(RequestId, Payload)>>(&mut stream)).await??
+pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, fetched: Fetched) -> io::Result<()> {
+    let Fetched { mut stream, _turn } = fetched;
+    while let Some((id, mut response)) = unless_stalled(wire::read::<Option<(RequestId, Payload)>>(&mut stream)).await?
     {
         wire::read_body(&mut stream, &shared.store.spool, &mut response).await?;
         let now = shared.now();
         shared.blocking(move |store| store.add_response(log, now, id, &response)).await?;
     }
     let data = stream::try_unfold(stream, async |mut stream| {
-        let chunk = timeout(STALLED_AFTER, wire::read_bytes(&mut stream)).await??;
+        let chunk = unless_stalled(wire::read_bytes(&mut stream)).await?;
         Ok((!chunk.is_empty()).then(|| (chunk.into(), stream)))
     });
     shared.snapshots.import(path, Box::pin(data)).await

@@ -42,6 +42,7 @@ impl Sweeper {
         age_max: Duration,
         bytes_max: u64,
     ) -> io::Result<BTreeMap<String, Trim>> {
+        store.put(b"clock".into(), &now.0)?;
         let before = |age| millis(Timestamp(now.0.saturating_sub(age)));
         let range =
             |tag, from: u64, until: u64| key(tag, &[&from.min(until).to_be_bytes()])..key(tag, &[&until.to_be_bytes()]);
@@ -64,8 +65,11 @@ impl Sweeper {
             }
             let (path, size): (String, u64) = decode(&value)?;
             if trims.get(&path).is_none_or(|trim| trim.log != log) && store.head(&path)?.log != log {
-                store.delete(&entry_key(log, index), &listed)?;
-                store.uncount(size);
+                // Its repository may have trimmed it before the log was replaced.
+                if store.keys.contains_key(&listed).map_err(failed)? {
+                    store.delete(&entry_key(log, index), &listed)?;
+                    store.uncount(size);
+                }
             } else {
                 let trim = trims.entry(path).or_default();
                 *trim = Trim { log, expired: index, excess: if excess > 0 { index } else { trim.excess } };
@@ -93,6 +97,16 @@ impl Store {
             self.sync()?;
         }
         files.iter().try_for_each(fs::remove_file)
+    }
+
+    /// Deletes the request table of a snapshot that was not imported.
+    pub(crate) fn discard_responses(&self, log: u64) -> io::Result<()> {
+        for row in self.keys.prefix(key(b'r', &[&log.to_be_bytes()])) {
+            let record = row.key().map_err(failed)?;
+            self.keys.remove(record.clone()).map_err(failed)?;
+            self.delete_bodies(&[record.to_vec()])?;
+        }
+        Ok(())
     }
 
     fn uncount(&self, size: u64) {

@@ -2,6 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
+//! | `clock`, `format` | the time of the last sweep; the version of this table |
 //! | `d` path | [`Durable`], with the boot in which it was stored |
 //! | `h` path | [`Head`] |
 //! | `e` log, index | an entry, with the time at which it was logged |
@@ -11,6 +12,8 @@
 //!
 //! Numbers in keys are big-endian, values are CBOR. A large body is a file in `bodies`, named after its key. Each log has a random number,
 //! so replacing a log is one write; the rest of the old one expires like everything else.
+//!
+//! Times are on a clock that runs only while the store is open. A step of the wall clock would let responses expire before their retries.
 
 mod expiry;
 
@@ -36,10 +39,15 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 /// The version of the table above.
 const FORMAT: u32 = 1;
+/// Where the clock starts.
+const FIRST_TIME: Duration = Duration::from_secs(86_400);
+/// Far above the paths of repositories, and below what the store allows for a key.
+const PATH_MAX: usize = 8_192;
 const CACHE_BYTES: u64 = 8 << 20;
 const MEMTABLE_BYTES: u64 = 8 << 20;
 /// The least that the store allows.
@@ -142,6 +150,11 @@ impl Store {
         self.keys.insert(key, encode(value)?).map_err(failed)
     }
 
+    /// Where the clock has stopped.
+    pub(crate) fn time(&self) -> io::Result<Timestamp> {
+        Ok(Timestamp(self.get(b"clock")?.unwrap_or(FIRST_TIME)))
+    }
+
     fn sync(&self) -> io::Result<()> {
         let own = self.requested.fetch_add(1, Ordering::SeqCst) + 1;
         let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
@@ -183,6 +196,9 @@ impl Store {
     }
 
     pub(crate) fn load(&self, path: &str) -> io::Result<(Head, Stored)> {
+        if path.len() > PATH_MAX {
+            return Err(io::Error::other(format!("the path has {} bytes, and {PATH_MAX} are allowed", path.len())));
+        }
         let (head, durable) = (self.head(path)?, self.get::<(Durable, String)>(&key(b'd', &[path.as_bytes()]))?);
         let (durable, has_rebooted) = durable.map(|(durable, boot)| (durable, boot != self.boot)).unwrap_or_default();
         let stored = Stored { durable, history: head.history.clone(), has_intent: head.has_intent, has_rebooted };

@@ -1,7 +1,7 @@
 use super::*;
 use crate::protocol::{Logged, REQUEST_TTL};
 use http_body_util::{BodyExt as _, Full};
-use std::{process::Command, time::Duration};
+use std::process::Command;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 /// Makes the test program the process that crashes, with its log in this directory.
@@ -73,7 +73,7 @@ async fn the_oldest_entries_go_by_age_or_size_and_responses_stay_for_their_own_t
     assert_eq!((sweep(second(5), Duration::ZERO, 0), store.bytes.load(Ordering::Relaxed)), (None, 0));
     assert!(store.response(1, RequestId(1)).unwrap().is_some());
     sweep(second(5).after(REQUEST_TTL), HOUR, u64::MAX);
-    assert_eq!((records(&store).as_str(), fs::read_dir(&store.bodies).unwrap().count()), ("dfh", 0));
+    assert_eq!((records(&store).as_str(), fs::read_dir(&store.bodies).unwrap().count()), ("cdfh", 0));
 }
 
 #[tokio::test]
@@ -83,7 +83,19 @@ async fn a_replaced_log_is_empty_at_once_and_its_records_expire() {
     store.reset("a", &mut head, 2, Some(at(9))).unwrap();
     assert!(store.response(head.log, RequestId(1)).unwrap().is_none());
     assert!(Sweeper::default().sweep(&store, second(5).after(HOUR), HOUR, u64::MAX).unwrap().is_empty());
-    assert_eq!((records(&store).as_str(), fs::read_dir(&store.bodies).unwrap().count()), ("dfh", 0));
+    assert_eq!((records(&store).as_str(), fs::read_dir(&store.bodies).unwrap().count()), ("cdfh", 0));
+}
+
+#[tokio::test]
+async fn the_clock_goes_on_where_it_has_stopped_and_only_the_owner_reads_the_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, _) = with_log(directory.path(), &[]).await;
+    Sweeper::default().sweep(&store, second(5), HOUR, u64::MAX).unwrap();
+    drop(store);
+    assert_eq!(Store::open(directory.path(), String::new()).unwrap().time().unwrap(), second(5));
+    for inner in fs::read_dir(directory.path()).unwrap() {
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&inner.unwrap().metadata().unwrap()) & 0o777, 0o700);
+    }
 }
 
 #[tokio::test]

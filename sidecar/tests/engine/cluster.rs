@@ -56,6 +56,9 @@ pub struct ServiceState {
     pub imports: Mutex<u32>,
     /// While it is set, writes wait after they have changed the data.
     pub holds_responses: watch::Sender<bool>,
+    /// While it is set, exports wait before they read the data. They are counted before.
+    pub holds_exports: watch::Sender<bool>,
+    pub exports: Mutex<u32>,
     /// The bytes of each export, after which it fails.
     pub export_breaks_after: Mutex<Option<usize>>,
 }
@@ -76,8 +79,17 @@ fn response(data: impl futures_util::Stream<Item = Bytes> + Send + 'static, stat
 
 impl Service {
     fn new() -> Self {
-        let (lists, last_write, imports, holds_responses, export_breaks_after) = Default::default();
-        Self(Arc::new(ServiceState { lists, last_write, imports, holds_responses, export_breaks_after }))
+        let (lists, last_write, imports, holds_responses, holds_exports, exports, export_breaks_after) =
+            Default::default();
+        Self(Arc::new(ServiceState {
+            lists,
+            last_write,
+            imports,
+            holds_responses,
+            holds_exports,
+            exports,
+            export_breaks_after,
+        }))
     }
 
     pub fn list(&self, path: &str) -> Vec<String> {
@@ -120,6 +132,8 @@ impl Snapshots for Service {
     type ExportStream = BoxStream<'static, Result<ExportReply, Status>>;
 
     async fn export(&self, request: tonic::Request<ExportRequest>) -> Replied<Self::ExportStream> {
+        *self.exports.lock().unwrap() += 1;
+        self.holds_exports.subscribe().wait_for(|holds| !holds).await.unwrap();
         let mut data: Vec<u8> =
             self.list(&request.get_ref().path).iter().flat_map(|line| format!("{line}\n").into_bytes()).collect();
         let error = self.export_breaks_after.lock().unwrap().map(|length| {

@@ -1,19 +1,15 @@
 //! Snapshots by commands.
 
-use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quorate_sidecar::{Commands, Snapshots as _};
+use crate::cluster::until;
+use futures_util::TryStreamExt as _;
+use quorate_sidecar::{CommandLines, Commands, Snapshots as _};
 use std::{fs, io, path::Path};
 
-fn commands(directory: &Path, export: &str, import: &str) -> Commands {
+fn open(directory: &Path, export: &str, import: &str) -> io::Result<Commands> {
     let words =
         |script: &str| vec!["sh".into(), "-c".into(), format!("cd \"$0\" && {script}").into(), directory.into()];
-    Commands {
-        export: words(export),
-        import: words(import),
-        remove: words(r#"rm -f "$QUORATE_PATH""#),
-        digest: words(export),
-    }
+    let (export, import, remove) = (words(export), words(import), words(r#"rm -f "$QUORATE_PATH""#));
+    Commands::open(directory.join("inputs"), CommandLines { digest: export.clone(), export, import, remove })
 }
 
 const IMPORT: &str = r#"(cat > new && mv new "copy of $QUORATE_PATH"); exit"#;
@@ -22,7 +18,7 @@ const IMPORT: &str = r#"(cat > new && mv new "copy of $QUORATE_PATH"); exit"#;
 async fn a_repository_travels_whatever_its_name_is() {
     let (directory, path, data) = (tempfile::tempdir().unwrap(), "a'; $(exit 1) \"ü", vec![7; 3_000_000]);
     fs::write(directory.path().join(path), &data).unwrap();
-    let commands = commands(directory.path(), r#"cat "$QUORATE_PATH""#, IMPORT);
+    let commands = open(directory.path(), r#"cat "$QUORATE_PATH""#, IMPORT).unwrap();
     commands.import(path, commands.export(path)).await.unwrap();
     assert!(fs::read(directory.path().join(format!("copy of {path}"))).unwrap() == data);
     assert_eq!(commands.digest(path).await.unwrap(), commands.digest(&format!("copy of {path}")).await.unwrap());
@@ -33,24 +29,35 @@ async fn a_repository_travels_whatever_its_name_is() {
 }
 
 #[tokio::test]
-async fn an_import_never_sees_the_end_of_incomplete_data() {
+async fn an_import_does_not_start_with_incomplete_data() {
     let directory = tempfile::tempdir().unwrap();
-    let commands = commands(directory.path(), "head -c 1000000 /dev/zero; exit 3", IMPORT);
+    let commands = open(directory.path(), "head -c 1000000 /dev/zero; exit 3", IMPORT).unwrap();
     let error = commands.import("a", commands.export("a")).await.unwrap_err();
     assert_eq!(error.to_string(), "\"sh\" has ended with exit status: 3");
-    assert!(directory.path().join("new").exists() && !directory.path().join("copy of a").exists());
+    assert!(!directory.path().join("new").exists());
 }
 
 #[tokio::test]
 async fn a_command_that_fails_or_is_missing_is_named() {
     let directory = tempfile::tempdir().unwrap();
-    let mut commands = commands(directory.path(), "", "exit 4");
-    let endless = stream::repeat_with(|| Ok::<_, io::Error>(Bytes::from_static(&[0; 4_096])));
-    assert_eq!(
-        commands.import("a", endless.boxed()).await.unwrap_err().to_string(),
-        "\"sh\" has ended with exit status: 4"
-    );
-    commands.export = vec!["/nowhere/export".into()];
-    let missing = commands.export("a").try_next().await.unwrap_err().to_string();
-    assert!(missing.starts_with("\"/nowhere/export\" cannot be started: No such file"), "{missing}");
+    let commands = open(directory.path(), "true", "exit 4").unwrap();
+    let failed = commands.import("a", commands.export("a")).await.unwrap_err();
+    assert_eq!(failed.to_string(), "\"sh\" has ended with exit status: 4");
+    let lines = CommandLines { export: vec!["/nowhere/export".into()], import: vec![], remove: vec![], digest: vec![] };
+    let missing =
+        Commands::open(directory.path().join("others"), lines).unwrap().export("a").try_next().await.unwrap_err();
+    assert!(missing.to_string().starts_with("\"/nowhere/export\" cannot be started: No such file"), "{missing}");
+}
+
+#[tokio::test]
+async fn the_next_process_does_not_start_beside_an_import_of_the_last_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let commands = open(directory.path(), "true", "mkfifo go && cat go").unwrap();
+    let (import, go) = (tokio::spawn(commands.import("a", commands.export("a"))), directory.path().join("go"));
+    until("the import runs", async || go.exists()).await;
+    let refused = open(directory.path(), "", "").err().unwrap();
+    assert!(refused.kind() == io::ErrorKind::ResourceBusy && refused.to_string().contains("still runs"), "{refused}");
+    fs::write(go, "").unwrap();
+    import.await.unwrap().unwrap();
+    assert!(open(directory.path(), "", "").is_ok());
 }

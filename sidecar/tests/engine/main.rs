@@ -4,7 +4,7 @@ mod cluster;
 mod commands;
 
 use bytes::Bytes;
-use cluster::{Cluster, LIMIT, request, text, until, upload};
+use cluster::{Cluster, LIMIT, Node, request, text, until, upload};
 use futures_util::{future::join_all, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -159,6 +159,34 @@ async fn an_export_that_breaks_off_is_not_imported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failure_of_the_log_does_not_end_the_pause_of_an_export() {
+    let cluster = cluster().await;
+    let Node { service, directory, .. } = &cluster.nodes[0];
+    cluster.kill(1);
+    cluster.attempt(1, None, request("Append", "a", upload(1))).await.unwrap();
+    let exports = *service.exports.lock().unwrap();
+    service.holds_exports.send_replace(true);
+    cluster.engine(2).order("a", Order::Resync);
+    let (primary, read) = (cluster.engine(0), || request("Get", "a", Body::default()));
+    let mut waiting = Box::pin(async { while primary.read("a", cluster.route("a"), read()).await.is_ok() {} });
+    tokio::select! {
+        () = &mut waiting => panic!("a read has failed"),
+        () = until("the export has begun", async || *service.exports.lock().unwrap() > exports) => {}
+    }
+    // The replica that returns needs the large entry, which cannot be read without the spool.
+    let (spool, away) = (directory.path().join("spool"), directory.path().join("away"));
+    std::fs::rename(&spool, &away).unwrap();
+    cluster.restart(1).await;
+    timeout(LIMIT, waiting).await.unwrap();
+    std::fs::rename(away, spool).unwrap();
+    let write = cluster.attempt(2, None, request("Append", "a", text("later")));
+    let early = timeout(Duration::from_secs(2), write).await;
+    assert!(early.is_err() && service.list("a").len() == 2, "{early:?}");
+    service.holds_exports.send_replace(false);
+    cluster.settle("a").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_upload_of_100_mb_is_applied_once_and_leaves_no_file_after_its_time() {
     let cluster = cluster_with(|options| options.log_age_max = Duration::from_secs(1)).await;
     cluster.attempt(1, None, request("Append", "a", upload(100))).await.unwrap();
@@ -293,10 +321,12 @@ async fn an_idle_repository_has_no_task_and_needs_the_database_only_in_a_new_era
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_engine_and_a_stream_of_garbage_are_refused() {
+async fn a_second_engine_an_endless_path_and_a_stream_of_garbage_are_refused() {
     let cluster = cluster().await;
     let refused = cluster.open(0).err().unwrap().to_string();
     assert_eq!(refused, format!("{}: another process uses the log", cluster.nodes[0].directory.path().display()));
+    let long = cluster.attempt(1, None, request("Append", &"x".repeat(70_000), text(""))).await.unwrap_err();
+    assert!(long.to_string().ends_with("the path has 70000 bytes, and 8192 are allowed"), "{long}");
     let (mut here, there) = tokio::io::duplex(64);
     cluster.engine(0).accept(Box::new(there));
     until("the stream is closed", async || here.write_all(b"GET / HTTP/1.1\r\n").await.is_err()).await;
