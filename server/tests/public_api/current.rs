@@ -86,7 +86,6 @@ use quorate_server::words::duration as _;
 use quorate_server::words::millis as _;
 use quorate_server::words::number as _;
 use quorate_server::words::parse_duration as _;
-use quorate_server::words::quoted as _;
 use quorate_server::words::recusal_reason as _;
 use quorate_server::words::short_duration as _;
 use quorate_server::words::vote_reason as _;
@@ -122,7 +121,6 @@ fn functions() {
     { fn call(a0: std::time::Duration) -> u64 { quorate_server::words::millis(a0) } }
     { fn call(a0: u64) -> String { quorate_server::words::number(a0) } }
     { fn call(a0: &str) -> Result<std::time::Duration, String> { quorate_server::words::parse_duration(a0) } }
-    { fn call(a0: &str) -> String { quorate_server::words::quoted(a0) } }
     { fn call(a0: &str) -> String { quorate_server::words::recusal_reason(a0) } }
     { fn call(a0: u64) -> String { quorate_server::words::short_duration(a0) } }
     { fn call(a0: &str) -> String { quorate_server::words::vote_reason(a0) } }
