@@ -245,14 +245,15 @@ impl World {
 
     fn copy(&mut self, node: usize) {
         let (route, generation, restores) = (self.route(), self.database.rows.generation, self.database.restores);
-        let claim = self.claim();
+        let (claim, deletions) = (self.claim(), self.records.counted("deleted replicas"));
         self.database.copying_until[node] = self.now.after(ms(3_000));
         let record = Caller::Copier(Box::new(move |world| {
             world.database.copying_until[node] = world.now;
             let rows = &world.database.rows;
             let is_news = rows.replicas.get(&node).map_or(generation == rows.generation, |known| *known < generation);
             if is_news
-                && rows.hosts.contains(&node)
+                // The node may have lost its data and been assigned again since it responded.
+                && world.records.counted("deleted replicas") == deletions
                 && world.is_deciding()
                 && world.claim() == claim
                 && world.database.restores == restores
