@@ -156,6 +156,12 @@ pub(crate) async fn run(
     driver.shared.repositories.retire(&driver.path, None, || true);
 }
 
+/// Runs an import or a removal within its timeout, and logs its error.
+async fn succeeds(shared: &Shared, path: &str, what: &str, work: impl Future<Output = io::Result<()>>) -> bool {
+    let done = timeout(shared.options.import_timeout, work).await.map_err(io::Error::from).flatten();
+    done.inspect_err(|error| tracing::warn!(%error, path, "the {what} has failed")).is_ok()
+}
+
 impl Driver {
     async fn serve(
         &mut self,
@@ -298,29 +304,13 @@ impl Driver {
                     return Ok(Some(Input::Imported(false)));
                 };
                 self.work.spawn(async move {
-                    let imported =
-                        timeout(shared.options.import_timeout, snapshot::import(&shared, &path, ticket, stream))
-                            .await
-                            .map_err(io::Error::from)
-                            .flatten();
-                    Input::Imported(
-                        imported
-                            .inspect_err(|error| tracing::warn!(%error, path = &*path, "an import has failed"))
-                            .is_ok(),
-                    )
+                    let import = snapshot::import(&shared, &path, ticket, stream);
+                    Input::Imported(succeeds(&shared, &path, "import", import).await)
                 });
             }
             Effect::Remove => {
                 self.work.spawn(async move {
-                    let removed = timeout(shared.options.import_timeout, shared.snapshots.remove(&path))
-                        .await
-                        .map_err(io::Error::from)
-                        .flatten();
-                    Input::Removed(
-                        removed
-                            .inspect_err(|error| tracing::warn!(%error, path = &*path, "a removal has failed"))
-                            .is_ok(),
-                    )
+                    Input::Removed(succeeds(&shared, &path, "removal", shared.snapshots.remove(&path)).await)
                 });
             }
             Effect::Diverged(Payload { method, .. }) => {
