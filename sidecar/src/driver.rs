@@ -145,15 +145,24 @@ pub(crate) async fn run(
     let served = AssertUnwindSafe(driver.serve(suspended, &mut events)).catch_unwind().await;
     let Err(error) = served.unwrap_or_else(|_| Err(io::Error::other("its task has panicked"))) else { return };
     tracing::error!(%error, path = &*driver.path, "the log of a repository has failed");
-    let waiting = std::iter::from_fn(|| events.try_recv().ok());
-    let waiting = waiting.filter_map(|event| if let Event::Call(.., caller) = event { Some(caller) } else { None });
     let error = Arc::new(error);
-    waiting
-        .chain(driver.callers.drain().map(|(_, caller)| caller))
-        .for_each(|caller| _ = caller.send(Err(Error::Log(Arc::clone(&error)))));
-    // The next task must not call the service beside this one.
-    while driver.work.join_next().await.is_some() {}
-    driver.shared.repositories.retire(&driver.path, None, || true);
+    let fail = |caller: mpsc::UnboundedSender<_>| _ = caller.send(Err(Error::Log(Arc::clone(&error))));
+    driver.callers.drain().for_each(|(_, caller)| fail(caller));
+    // Until the task has left the table, and its last mailbox is gone, calls can arrive.
+    let refuse = async {
+        while let Some(event) = events.recv().await {
+            if let Event::Call(.., caller) = event {
+                fail(caller);
+            }
+        }
+    };
+    let retire = async move {
+        // The next task must not call the service beside this one.
+        while driver.work.join_next().await.is_some() {}
+        driver.shared.repositories.retire(&driver.path, None, || true);
+        drop(driver);
+    };
+    tokio::join!(refuse, retire);
 }
 
 /// Runs an import or a removal within its timeout, and logs its error.
