@@ -158,9 +158,17 @@ pub enum Error {
     /// Too many concurrent requests.
     #[error("too many concurrent requests")]
     Busy,
-    /// A store or manager of your own lacks an optional method.
+    /// The nodes cannot do this, or a store or manager of your own lacks an optional method.
     #[error("not supported: {0}")]
     Unsupported(&'static str),
+    /// A sidecar has not carried out a command, or not said so.
+    #[error("the sidecar {storage} has failed: {why}")]
+    Sidecar {
+        /// Its storage.
+        storage: Storage,
+        /// The cause.
+        why: String,
+    },
     /// The supervisor was stopped, or the actor is being rebuilt.
     #[error("the supervisor has stopped, or is restarting")]
     Stopped,
@@ -240,6 +248,7 @@ impl Error {
             Error::PrimaryOutdated { .. }
             | Error::PrimaryNotConfigured(_)
             | Error::Unsupported(_)
+            | Error::Sidecar { .. }
             | Error::StaleEpoch(_)
             | Error::DatabaseBehind(_)
             | Error::Refused(_)
@@ -286,6 +295,7 @@ impl Error {
             Error::Timeout(_) => "timeout",
             Error::Busy => "busy",
             Error::Unsupported(_) => "unsupported",
+            Error::Sidecar { .. } => "sidecar_failed",
             Error::Stopped => "stopped",
         }
     }

@@ -171,10 +171,10 @@ impl Calls {
         metadata::set(&mut head.headers, &route, &self.supervisor, call.deadline)
             .map_err(|status| Failed::new(Failure::Final, status))?;
         let size = metadata::size(&head.headers);
-        let lane = match (call.body.is_short().await, route.write) {
+        let lane = match (call.body.is_short().await, route.is_write) {
             _ if size > SHARED_METADATA_MAX => Lane::Alone,
-            (true, None) => Lane::Reads,
-            (true, Some(_)) => Lane::Writes,
+            (true, false) => Lane::Reads,
+            (true, true) => Lane::Writes,
             (false, _) => Lane::Long,
         };
         let refused = |status| Failed::new(Failure::Refused, status);

@@ -1,6 +1,6 @@
 //! Whether a call is retried, what it waits for, and whether a write is acknowledged or fails. Pure: facts in, decision out.
 
-use quorate::rules::epoch::Epoch;
+use quorate::rules::{epoch::Epoch, sidecar::Outcome};
 use tonic::Code;
 
 /// Why an attempt has failed.
@@ -14,6 +14,21 @@ pub(super) enum Failure {
     Refused,
     /// The node may have applied the call, but its response was lost, or the database did not acknowledge the write.
     Lost,
+}
+
+/// The number of services that a read may crash.
+const CRASHES_MAX: u8 = 2;
+
+/// The failure of an attempt that a sidecar has not confirmed. Without an outcome, `is_fenced` says whether its fence refused it.
+/// Sidecars count the crashes of a write themselves, because a replica may have its response.
+pub(super) fn at_sidecar(outcome: Option<Outcome>, is_fenced: bool, is_write: bool, crashes: u8) -> Failure {
+    match outcome {
+        Some(Outcome::Refused) => Failure::Refused,
+        None if is_fenced => Failure::Refused,
+        Some(Outcome::Invalid | Outcome::Unknown) => Failure::Final,
+        Some(Outcome::Crashed) if !is_write && crashes >= CRASHES_MAX => Failure::Final,
+        Some(Outcome::Interrupted | Outcome::Crashed | Outcome::Confirmed) | None => Failure::Lost,
+    }
 }
 
 /// The facts about a call after a failed attempt.
@@ -65,7 +80,7 @@ pub(super) enum Wait {
 
 impl Wait {
     pub(super) fn later_than(epoch: Option<Epoch>) -> Self {
-        epoch.and_then(|epoch| Epoch::from_i64(epoch.to_i64() + 1).ok()).map_or(Wait::Backoff, Wait::Epoch)
+        epoch.and_then(Epoch::next).map_or(Wait::Backoff, Wait::Epoch)
     }
 
     /// After a write under the epoch `sent`. `known`: the epoch that the node's fence named in its refusal.

@@ -1,7 +1,7 @@
 //! The router: clients send their calls here, and it passes each on to the node that can answer it.
 //!
-//! Writes go to the primary, and reads to an up-to-date replica. While a primary is replaced, calls wait instead of failing. A write
-//! succeeds only after the database has acknowledged it.
+//! While a primary is replaced, calls wait instead of failing. With sidecars all calls go to the primary, which confirms them. With the node
+//! libraries reads go to an up-to-date replica, and a write succeeds only after the database has acknowledged it.
 //!
 //! ```no_run
 //! # async fn route(supervisor: quorate::Supervisor) -> Result<(), Box<dyn std::error::Error>> {
@@ -25,6 +25,7 @@
 //! | `keys` | the table `[router]` of the configuration file |
 //! | `read`, `write` | the way of each kind of call |
 //! | `call` | one attempt, and the wait before the next |
+//! | `sidecar`, `routes` | an attempt at a sidecar, and the last known route to it |
 //! | `decision` | whether to retry, wait, acknowledge or fail: pure functions |
 //! | `replay`, `response` | requests that can be sent again, and responses whose status waits for an acknowledgement |
 //! | `acknowledge` | makes a write count |
@@ -57,7 +58,8 @@ mod local;
 mod metadata;
 mod nodes;
 mod options;
-mod port;
+#[doc(hidden)] // Shared with the sidecar.
+pub mod port;
 mod read;
 mod read_quorum;
 mod reconcile;
@@ -66,7 +68,9 @@ mod reflection;
 mod refusal;
 mod replay;
 mod response;
+mod routes;
 mod service;
+mod sidecar;
 mod standard;
 mod target;
 mod waiting;

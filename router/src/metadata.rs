@@ -11,6 +11,7 @@ use quorate::{
     rules::{
         election::Primary,
         ids::{NodeId, Storage},
+        sidecar::{AGE_KEY, ROUTE_KEY},
     },
     transport::grpc::{NodeChannel, set_grpc_timeout},
 };
@@ -30,12 +31,12 @@ pub(super) const PRIMARY_ADDRESS_KEY: &str = "quorate-primary-address";
 pub(super) const REQUEST_ID_KEY: &str = "quorate-request-id";
 /// Metadata with which the primary names the storages that applied a write.
 pub(super) const APPLIED_KEY: &str = "quorate-applied";
-/// Metadata of a client that wants to read from the primary.
+/// Metadata of a client that wants to read from the primary, or from any up-to-date replica.
 pub(super) const READ_KEY: &str = "quorate-read";
 /// Trailer of a read whose replica was chosen without the database: the age of that knowledge in milliseconds.
 pub(super) const STALE_KEY: &str = "quorate-stale";
 /// The keys `quorate-*` of a client that reach the node.
-const OF_CLIENTS: [&str; 3] = [VIRTUAL_STORAGE, READ_KEY, REQUEST_ID_KEY];
+const OF_CLIENTS: [&str; 4] = [VIRTUAL_STORAGE, READ_KEY, REQUEST_ID_KEY, AGE_KEY];
 /// Characters that a list of names cannot contain.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b',').add(b'=');
 
@@ -65,20 +66,30 @@ pub(super) struct Route<'a> {
     pub(super) primary: &'a Primary,
     /// Whether the database says that the primary is up to date. Only then replicas learn its address, from which they copy.
     pub(super) is_source: bool,
-    pub(super) write: Option<&'a WriteTargets<NodeChannel>>,
+    pub(super) is_write: bool,
+    /// Where a node library forwards a write.
+    pub(super) targets: Option<&'a WriteTargets<NodeChannel>>,
+    /// The same for any call to a sidecar.
+    pub(super) of_sidecar: Option<&'a HeaderValue>,
+}
+
+impl<'a> Route<'a> {
+    pub(super) fn of_read(primary: &'a Primary, is_source: bool) -> Self {
+        Self { primary, is_source, is_write: false, targets: None, of_sidecar: None }
+    }
 }
 
 /// Adds what a node needs to the metadata of a call.
 pub(super) fn set(
     headers: &mut HeaderMap,
-    Route { primary, is_source, write }: &Route<'_>,
+    Route { primary, is_source, is_write, targets, of_sidecar }: &Route<'_>,
     supervisor: &Supervisor,
     deadline: Option<Instant>,
 ) -> Result<(), Status> {
     let mut metadata = MetadataMap::from_headers(std::mem::take(headers));
     fencing::attach(primary, &mut metadata).map_err(|error| refusal::invalid(error.to_string()))?;
     *headers = metadata.into_headers();
-    headers.insert(CALL_KEY, HeaderValue::from_static(if write.is_some() { "write" } else { "read" }));
+    headers.insert(CALL_KEY, HeaderValue::from_static(if *is_write { "write" } else { "read" }));
     if let Some(log) = supervisor.epoch_log(primary) {
         headers.insert(PRIMARY_LOG_KEY, encoded(log.as_str()));
     }
@@ -87,7 +98,10 @@ pub(super) fn set(
     {
         headers.insert(PRIMARY_ADDRESS_KEY, encoded(&Source::new(node.storage(), &node.address()).target));
     }
-    if let Some(write) = write {
+    if let Some(route) = *of_sidecar {
+        headers.insert(ROUTE_KEY, route.clone());
+    }
+    if let Some(write) = targets {
         headers.insert(REPLICAS_KEY, replicas(&write.replicas));
         headers.insert(COPIES_KEY, HeaderValue::from(write.needed));
     }

@@ -34,8 +34,9 @@ impl RouterPort {
             return Err(problems.join("; "));
         }
         let tls = options.tls_certificate.as_deref().zip(options.tls_key.as_deref());
-        let tls =
-            tls.map(|(certificate, key)| acceptor(certificate, key, options.tls_client_ca.as_deref())).transpose()?;
+        let tls = tls
+            .map(|(certificate, key)| acceptor("router", certificate, key, options.tls_client_ca.as_deref()))
+            .transpose()?;
         let unusable = |error: io::Error| format!("router.listen {}: {error}", options.listen);
         let listener = TcpListener::bind(options.listen).map_err(unusable)?;
         listener.set_nonblocking(true).map_err(unusable)?;
@@ -49,15 +50,21 @@ impl RouterPort {
     }
 }
 
-fn acceptor(certificate: &Path, key: &Path, clients: Option<&Path>) -> Result<TlsAcceptor, String> {
-    let certificate = Certificate::load("router", certificate, key)?;
+/// Accepts HTTP/2 over TLS. `of` names the settings in errors.
+pub fn acceptor(
+    of: &'static str,
+    certificate: &Path,
+    key: &Path,
+    clients: Option<&Path>,
+) -> Result<TlsAcceptor, String> {
+    let certificate = Certificate::load(of, certificate, key)?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
     let config = config.map_err(|error| error.to_string())?;
     let config = match clients {
         None => config.with_no_client_auth(),
         Some(file) => {
-            let unusable = |error: &dyn std::fmt::Display| format!("router.tls_client_ca {}: {error}", file.display());
+            let unusable = |error: &dyn std::fmt::Display| format!("{of}.tls_client_ca {}: {error}", file.display());
             let pem = read_file(file).map_err(|error| unusable(&error))?;
             let mut roots = RootCertStore::empty();
             for authority in CertificateDer::pem_slice_iter(&pem) {
@@ -74,10 +81,11 @@ fn acceptor(certificate: &Path, key: &Path, clients: Option<&Path>) -> Result<Tl
 }
 
 /// A connection, encrypted or not.
-pub(super) trait Io: AsyncRead + AsyncWrite + Send {}
+pub trait Io: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Io for T {}
 
-pub(super) async fn secured(socket: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Pin<Box<dyn Io>>> {
+/// Makes the TLS handshake, if there is to be one.
+pub async fn secured(socket: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Pin<Box<dyn Io>>> {
     let Some(tls) = tls else { return Ok(Box::pin(socket)) };
     let secured = timeout(HANDSHAKE_MAX, tls.accept(socket)).await;
     Ok(Box::pin(secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??))

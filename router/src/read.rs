@@ -1,4 +1,5 @@
-//! A read goes to an up-to-date replica, and to another one if that fails before its first message.
+//! A read goes to an up-to-date replica, and to another one if that fails before its first message. With sidecars it goes to the primary,
+//! unless the client takes any replica.
 
 use super::{
     Phase,
@@ -8,6 +9,7 @@ use super::{
     refusal::{self, REPLICA_OUTDATED},
     response::{self, Ending, Next, Response},
     service::Calls,
+    sidecar::{self, Attempts},
     target,
     waiting::millis,
 };
@@ -41,6 +43,13 @@ const WATCHED_FROM: Duration = Duration::from_millis(50);
 /// A stream from an outdated replica goes on while it delivers this many bytes a second: it is a download, and no watch.
 const DOWNLOAD_MIN: usize = 64 * 1_024;
 
+/// Where a client wants to read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wish {
+    Primary,
+    Replica,
+}
+
 /// Where a read can go.
 struct Replicas {
     /// The primary whose epoch the read carries.
@@ -56,6 +65,7 @@ struct Replicas {
 pub(super) struct Read {
     calls: Arc<Calls>,
     call: Call,
+    attempts: Attempts,
     /// The nodes that have failed since the last pause.
     tried: Vec<NodeId>,
     /// The nodes whose service has failed this read. Each is asked once.
@@ -68,9 +78,9 @@ pub(super) struct Read {
 }
 
 impl Read {
-    pub(super) fn new(calls: Arc<Calls>, call: Call) -> Self {
+    pub(super) fn new(calls: Arc<Calls>, call: Call, attempts: Attempts) -> Self {
         let (tried, failed, stale, delivered) = Default::default();
-        Self { calls, call, tried, failed, stale, delivered, outdated: Box::pin(std::future::pending()) }
+        Self { calls, call, attempts, tried, failed, stale, delivered, outdated: Box::pin(std::future::pending()) }
     }
 
     pub(super) async fn respond(mut self) -> http::Response<Body> {
@@ -94,23 +104,31 @@ impl Read {
 
     /// Retries until a response is worth passing on.
     async fn until_response(&mut self) -> Result<Response, Status> {
-        let wants_primary = match target::value(&self.call.head.headers, READ_KEY)?.as_deref() {
-            None => false,
-            Some("primary") => true,
+        let wish = match target::value(&self.call.head.headers, READ_KEY)?.as_deref() {
+            None => None,
+            Some("primary") => Some(Wish::Primary),
+            Some("replica") => Some(Wish::Replica),
             Some(other) => {
-                return Err(refusal::invalid(format!("`{READ_KEY}` {other:?} is not allowed: it must be `primary`")));
+                let why = format!("`{READ_KEY}` {other:?} is not allowed: it must be `primary` or `replica`");
+                return Err(refusal::invalid(why));
             }
         };
         loop {
-            match self.try_once(wants_primary).await {
+            match self.try_once(wish).await {
                 Ok(response) => return Ok(response),
                 Err(failed) => self.calls.before_retry(&mut self.call, failed, false).await?,
             }
         }
     }
 
-    async fn try_once(&mut self, wants_primary: bool) -> Result<Response, Failed> {
-        let calls = Arc::clone(&self.calls);
+    async fn try_once(&mut self, wish: Option<Wish>) -> Result<Response, Failed> {
+        let (calls, wants_primary) = (Arc::clone(&self.calls), wish == Some(Wish::Primary));
+        if wish != Some(Wish::Replica)
+            && let Some(route) = calls.sidecar_route(&self.call, false).await?
+        {
+            (self.stale, self.outdated) = (None, Box::pin(std::future::pending()));
+            return calls.try_sidecar(&mut self.call, &mut self.attempts, &route, false).await;
+        }
         let Replicas { primary, is_source, mut nodes, stale } = calls.replicas(&self.call, wants_primary).await?;
         if nodes.iter().all(|node| self.tried.contains(node.node())) {
             self.tried.clear();
@@ -125,7 +143,7 @@ impl Read {
         self.outdated = Box::pin(calls.outdated(&self.call.target, node.storage(), Arc::clone(&self.delivered)));
         let sent = tokio::select! {
             biased;
-            sent = calls.send(&mut self.call, node, Route { primary: &primary, is_source, write: None }) => sent,
+            sent = calls.send(&mut self.call, node, Route::of_read(&primary, is_source)) => sent,
             status = &mut self.outdated => return Err(Failed::new(Failure::Final, status)),
         };
         // The service's own failure passes if no other replica is left to ask.
@@ -179,6 +197,10 @@ impl Ending for Responding {
                 Next::Data(data)
             }
             Next::End(Err(_)) if self.read.call.is_expired() => Next::End(Err(refusal::deadline_exceeded())),
+            Next::End(Ok(trailers)) if sidecar::outcome(&trailers).is_some() => {
+                let why = format!("{}: begin the call again", response::status(&trailers).message());
+                Next::End(Err(refusal::status(Code::Unavailable, REPLICA_OUTDATED, why)))
+            }
             Next::End(last) => Next::End(last.map_err(refusal::broken)),
         }
     }

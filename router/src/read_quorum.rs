@@ -89,7 +89,7 @@ impl Calls {
 
     /// `None` if the node does not respond, or its fence knows a later epoch. A node without a fence accepts every epoch.
     async fn accepts(&self, target: &Target, primary: &Primary, node: &NodeHandle<NodeChannel>) -> Option<()> {
-        let route = Route { primary, is_source: false, write: None };
+        let route = Route::of_read(primary, false);
         let mut response = self.send(&mut self.own_call(ANNOUNCE, target)?, node, route).await.ok()?;
         response.finish().await.ok()?;
         matches!(response::code(response.trailers()?), Code::Ok | Code::Unimplemented).then_some(())

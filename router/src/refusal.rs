@@ -24,7 +24,7 @@ pub(super) const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 pub(super) const APPLIED_MISSING: &str = "APPLIED_MISSING";
 /// No node could answer in time. The call had no effect.
 pub(super) const NO_NODE: &str = "NO_NODE";
-/// The replica that served a stream has missed a write.
+/// The replica that served a stream has missed a write, or is no longer the primary.
 pub(super) const REPLICA_OUTDATED: &str = "REPLICA_OUTDATED";
 
 pub(super) fn status(code: Code, reason: &str, message: impl Into<String>) -> Status {

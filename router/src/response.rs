@@ -86,6 +86,11 @@ impl Response {
         Ok(())
     }
 
+    /// Removes a key of the headers that is not for the client.
+    pub(super) fn remove(&mut self, key: &str) {
+        [&mut self.head.headers].into_iter().chain(&mut self.trailers).for_each(|headers| _ = headers.remove(key));
+    }
+
     /// The trailers, if the response has ended.
     pub(super) fn trailers(&self) -> Option<&HeaderMap> {
         self.trailers.as_ref()

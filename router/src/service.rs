@@ -15,6 +15,8 @@ use super::{
     record::Record,
     refusal,
     replay::{BufferedTotal, ReplayBody},
+    routes::Routes,
+    sidecar::Attempts,
     standard::OwnHealth,
     target,
     waiting::Waiting,
@@ -40,7 +42,7 @@ use tonic::{Status, body::Body};
 use uuid::Uuid;
 
 /// The packages of the services that supervisors and nodes call among themselves.
-const INTERNAL: [&str; 2] = ["quorate.node.", "quorate.fence."];
+const INTERNAL: [&str; 3] = ["quorate.node.", "quorate.fence.", "quorate.snapshot."];
 
 /// Whether a service, or another name of Protocol Buffers, is one that clients must not reach.
 pub(super) fn is_internal(name: &str) -> bool {
@@ -56,6 +58,7 @@ pub(super) struct Shared {
     pub(super) background: Background,
     pub(super) creations: Arc<Creations>,
     pub(super) confirmed: Arc<Confirmations>,
+    pub(super) routes: Arc<Routes>,
     pub(super) failing: Arc<FailingPrimaries>,
     pub(super) reconciler: Arc<Reconciler>,
     pub(super) waiting: Arc<Waiting>,
@@ -74,6 +77,7 @@ impl Shared {
             background,
             creations: Arc::default(),
             confirmed: Arc::default(),
+            routes: Arc::default(),
             failing: Arc::default(),
             waiting: Arc::new(Waiting::new(supervisor.meter().clone())),
             supervisor,
@@ -129,7 +133,9 @@ impl Calls {
             return Box::pin(self.standard_call(head, body)).await.unwrap_or_else(Status::into_http);
         };
         let mut record = Record::new(self.supervisor.meter().clone(), kind);
-        let (target, path) = match self.target(&head, &body, deadline).await {
+        let found =
+            async { Ok::<_, Status>((Attempts::new(&head.headers)?, self.target(&head, &body, deadline).await?)) };
+        let (attempts, (target, path)) = match found.await {
             Ok(found) => found,
             Err(status) => {
                 record.end(status.code());
@@ -144,8 +150,8 @@ impl Calls {
         let retries = Retries::new(self.options.hold);
         let call = Call { head, body, target, path, deadline, record, is_idempotent, retries };
         match kind {
-            Traffic::Read => Read::new(self, call).respond().await,
-            Traffic::Write => Write::new(self, call).respond().await,
+            Traffic::Read => Read::new(self, call, attempts).respond().await,
+            Traffic::Write => Write::new(self, call, attempts).respond().await,
         }
     }
 
@@ -205,6 +211,7 @@ mod tests {
             ("/quorate.node.v1.Node/Remove", false),
             ("/quorate.node.v2.Node/Remove", false),
             ("/quorate.fence.v1.Fence/Report", false),
+            ("/quorate.snapshot.v1.Snapshots/Import", false),
             ("/Quorate.Node.v1.Node/Remove", false),
             ("//quorate.node.v1.Node/Remove", false),
             ("/quorate%2Enode.v1.Node/Remove", false),

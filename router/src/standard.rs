@@ -31,12 +31,14 @@ impl OwnHealth {
         let (reporter, _) = tonic_health::server::health_reporter();
         let (health, supervisor, mut phases) = (reporter.clone(), shared.supervisor.clone(), shared.phases.clone());
         let (stale_reads, mut reached) = (shared.options.stale_reads, supervisor.watch_healthy_nodes());
+        let routes = std::sync::Arc::clone(&shared.routes);
         tokio::spawn(async move {
             let (mut ended, mut reported) = (pin!(supervisor.until_ended()), ServingStatus::Serving);
             while *phases.borrow() == Phase::Runs {
                 // As long as reads are served it stays in: the database may be down for all routers.
-                let can_route =
-                    supervisor.database_error().is_none() || (stale_reads && supervisor.answers_from_memory());
+                let can_route = supervisor.database_error().is_none()
+                    || (stale_reads && supervisor.answers_from_memory())
+                    || !routes.is_empty();
                 let can_serve = can_route && !reached.borrow_and_update().is_empty();
                 let status = if can_serve { ServingStatus::Serving } else { ServingStatus::NotServing };
                 if std::mem::replace(&mut reported, status) != status {

@@ -1,4 +1,4 @@
-//! A write goes to the primary, and succeeds only after the database has acknowledged it.
+//! A write goes to the primary, and succeeds only after its sidecar has confirmed it, or the database has acknowledged it.
 
 use super::{
     Phase,
@@ -11,6 +11,7 @@ use super::{
     refusal,
     response::{self, Ending, Next, Response},
     service::Calls,
+    sidecar::{self, Attempts},
 };
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
@@ -31,9 +32,10 @@ use tonic::{Code, Status, body::Body};
 pub(super) struct Write {
     calls: Arc<Calls>,
     call: Call,
-    /// Whether an attempt that has ended may have been applied.
-    was_applied: bool,
-    /// The current attempt, once it has a primary.
+    attempts: Attempts,
+    /// Whether the last attempt went to a sidecar, which needs neither an acknowledgement nor a reconciliation.
+    is_at_sidecar: bool,
+    /// The current attempt, once it has a primary with a node library.
     attempt: Option<Attempt>,
     is_acknowledged: bool,
     /// Only with `create = true`.
@@ -42,7 +44,7 @@ pub(super) struct Write {
 
 impl Drop for Write {
     fn drop(&mut self) {
-        if self.may_be_applied() && !self.is_acknowledged {
+        if self.may_be_applied() && !self.is_acknowledged && !self.is_at_sidecar {
             self.calls.reconciler.schedule(&self.call.target);
         }
         if let Some(creator) = self.creator.as_ref().filter(|_| self.may_be_applied() || self.is_acknowledged) {
@@ -52,19 +54,19 @@ impl Drop for Write {
 }
 
 impl Write {
-    pub(super) fn new(calls: Arc<Calls>, call: Call) -> Self {
+    pub(super) fn new(calls: Arc<Calls>, call: Call, attempts: Attempts) -> Self {
         let creator = calls.options.create.then(|| Creator::new(&calls, &call.target));
-        Self { calls, call, was_applied: false, attempt: None, is_acknowledged: false, creator }
+        Self { calls, call, attempts, is_at_sidecar: false, attempt: None, is_acknowledged: false, creator }
     }
 
     fn may_be_applied(&self) -> bool {
-        self.was_applied || self.call.body.is_delivered()
+        self.attempts.was_applied || self.call.body.is_delivered()
     }
 
     /// Ends the current attempt, so that nothing more reaches the node, and returns the status for the client.
     fn interrupted(&mut self, why: Interruption) -> Status {
-        self.was_applied |= self.call.body.withdraw();
-        why.status(self.was_applied)
+        self.attempts.was_applied |= self.call.body.withdraw();
+        why.status(self.attempts.was_applied)
     }
 
     pub(super) async fn respond(mut self) -> http::Response<Body> {
@@ -96,16 +98,23 @@ impl Write {
                 Ok(response) => return Ok(response),
                 Err(failed) => failed,
             };
-            self.was_applied |= failed.failure == Failure::Lost;
+            self.attempts.was_applied |= failed.failure == Failure::Lost;
             if let Some(Attempt { primary, .. }) = self.attempt.take() {
                 failed.wait = Wait::after_write(primary.epoch, refusal::known_epoch(&failed.status));
             }
-            self.calls.before_retry(&mut self.call, failed, self.was_applied).await?;
+            self.calls.before_retry(&mut self.call, failed, self.attempts.was_applied).await?;
         }
     }
 
     async fn try_once(&mut self) -> Result<Response, Failed> {
         let calls = Arc::clone(&self.calls);
+        if let Some(route) = calls.sidecar_route(&self.call, calls.options.create).await? {
+            self.is_at_sidecar = true;
+            let response = calls.try_sidecar(&mut self.call, &mut self.attempts, &route, true).await?;
+            self.is_acknowledged = true;
+            return Ok(response);
+        }
+        self.is_at_sidecar = false;
         let primary = calls.confirmed_primary(&self.call, calls.options.create).await?;
         let attempt = self.attempt.insert(Attempt::new(Arc::clone(&primary)));
         let mut response = calls.send_write(&mut self.call, attempt).await?;
@@ -159,19 +168,19 @@ impl Write {
             .as_ref()
             .zip(self.attempt.as_ref())
             .and_then(|(status, attempt)| fence_failure(status, &attempt.primary));
-        let was_applied = self.was_applied || trailers.contains_key(APPLIED_KEY);
+        let was_applied = self.attempts.was_applied || trailers.contains_key(APPLIED_KEY);
         let is_delivered = error.is_some() && self.call.body.withdraw();
         error.iter().for_each(|status| self.count_against_primary(status));
         match decision::conclude(Ended { code, fence, was_applied, is_delivered }) {
             Conclusion::Acknowledge if self.is_acknowledged => Ok(()),
             Conclusion::Acknowledge => self.acknowledge(trailers, headers).await,
             Conclusion::PassOn { may_be_applied } => {
-                self.was_applied = may_be_applied;
+                self.attempts.was_applied = may_be_applied;
                 Ok(())
             }
             Conclusion::NoNode => Err(refusal::no_node(&response::status(trailers))),
             Conclusion::OutcomeUnknown => {
-                self.was_applied = true;
+                self.attempts.was_applied = true;
                 Err(refusal::outcome_unknown(response::status(trailers)))
             }
         }
@@ -206,6 +215,10 @@ impl Ending for Responding {
     async fn end(self, last: Result<HeaderMap, Status>, response: &mut Response) -> Result<HeaderMap, Status> {
         let Self { mut write, interruption } = self;
         let concluded = match last {
+            Ok(trailers) if write.is_at_sidecar && sidecar::outcome(&trailers).is_some() => {
+                Err(refusal::outcome_unknown(response::status(&trailers)))
+            }
+            Ok(trailers) if write.is_at_sidecar => Ok(trailers),
             Ok(trailers) => tokio::select! {
                 biased;
                 concluded = write.conclude(&trailers, &response.head.headers) => concluded.map(|()| trailers),
@@ -275,6 +288,7 @@ impl Calls {
         if self.nodes.is_down(node.node()) {
             self.write_failed(attempt, WriteFailure::Unreachable);
         }
-        self.send(call, &node, Route { primary, is_source: true, write: Some(&targets) }).await
+        let route = Route { primary, is_source: true, is_write: true, targets: Some(&targets), of_sidecar: None };
+        self.send(call, &node, route).await
     }
 }

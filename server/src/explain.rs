@@ -3,7 +3,7 @@
 use crate::{
     model::{Availability, Explanation, FullExplanation, PrimaryChange, Replica, RepositoryAccess, Verdict::Healthy},
     overview::verdict,
-    words::{count, quoted},
+    words::{missed_writes, quoted},
 };
 use quorate::{
     rules::{
@@ -25,6 +25,7 @@ pub(crate) fn explain(
     proposer: Option<&Voter>,
     pause: Option<&FailoverPause>,
     conditions: &Conditions,
+    sidecars: Option<Vec<String>>,
 ) -> FullExplanation {
     let (facts, settings) = (&snapshot.facts, &snapshot.settings.settings);
     let (refused, known) = (refusals(facts, settings), verdicts(facts, settings));
@@ -45,7 +46,7 @@ pub(crate) fn explain(
                 behind,
                 refusal: match roles.get(&replica.storage) {
                     Some(ReplicaRole::Removed) => Some(REMOVED.to_owned()),
-                    _ => refused.get(&replica.storage).map(|why| refusal(*why, behind)),
+                    _ => refused.get(&replica.storage).map(|why| refusal(*why, behind, sidecars.is_some())),
                 },
             }
         })
@@ -66,7 +67,7 @@ pub(crate) fn explain(
         availability.access = availability.access.min(RepositoryAccess::ReadableOnly);
     }
     let mut fixes = match found.obstacle {
-        Some(Obstacle::NoCopy) => recoveries(facts, &replicas),
+        Some(Obstacle::NoCopy) => recoveries(facts, &replicas, sidecars.is_some()),
         Some(Obstacle::NoFailover | Obstacle::NoCandidate) => takeovers(facts, &replicas, pause.is_some()),
         _ => Vec::new(),
     };
@@ -88,7 +89,7 @@ pub(crate) fn explain(
         replicas,
         fixes,
     };
-    FullExplanation { explanation, availability: Some(availability) }
+    FullExplanation { explanation, availability: Some(availability), sidecars }
 }
 
 /// Why a repository cannot be written; `None`: it can.
@@ -145,13 +146,13 @@ fn headline(decision: &Decision) -> (bool, String) {
     }
 }
 
-fn refusal(why: Refusal, behind: Option<i64>) -> String {
+fn refusal(why: Refusal, behind: Option<i64>, is_sidecar: bool) -> String {
     match why {
         Refusal::Unhealthy => "its node is down".to_owned(),
         Refusal::Undecided => "the quorum has no verdict about its node".to_owned(),
         Refusal::Outdated => behind.and_then(|missing| u64::try_from(missing).ok()).map_or_else(
             || "its data was lost".to_owned(),
-            |missing| format!("{} behind", count(missing, "write", "writes")),
+            |missing| format!("{} behind", missed_writes(missing, is_sidecar)),
         ),
         Refusal::Marked => "marked for deletion".to_owned(),
         Refusal::NeverPrimary => "its priority is 0".to_owned(),
@@ -211,7 +212,7 @@ fn missing_copies(
 }
 
 /// What would give the repository an up-to-date replica on a healthy node, the harmless ways first.
-fn recoveries(facts: &ElectionFacts, replicas: &[Replica]) -> Vec<String> {
+fn recoveries(facts: &ElectionFacts, replicas: &[Replica], are_sidecars: bool) -> Vec<String> {
     let path = quoted(facts.relative_path.as_str());
     let is_current = |replica: &&Replica| replica.behind == Some(0);
     let down = replicas
@@ -231,7 +232,7 @@ fn recoveries(facts: &ElectionFacts, replicas: &[Replica]) -> Vec<String> {
         replicas.iter().filter(|replica| replica.verdict == Healthy && replica.behind.is_some_and(|lost| lost > 0));
     if let Some(replica) = least.min_by_key(|replica| replica.behind) {
         let lost = replica.behind.and_then(|lost| u64::try_from(lost).ok()).unwrap_or(0);
-        let lost = count(lost, "write", "writes");
+        let lost = missed_writes(lost, are_sidecars);
         let epoch = facts.epoch.map(|epoch| format!(" --expect {epoch}")).unwrap_or_default();
         let keep = quoted(&replica.storage);
         fixes.push(format!("Or give up {lost}: quorate accept-dataloss {path} --keep {keep}{epoch} --reason …"));

@@ -5,6 +5,7 @@
 //! | `commands` | one file for each command |
 //! | `cli` | what commands share: the client of the API, output, exit codes |
 //! | `daemon` | `quorate serve` |
+//! | `sidecar` | `quorate sidecar` |
 //! | `dev` | `quorate dev` |
 
 #![allow(clippy::multiple_crate_versions, reason = "of dependencies")]
@@ -13,6 +14,7 @@ mod cli;
 mod commands;
 mod daemon;
 mod dev;
+mod sidecar;
 
 /// The router allocates many small objects for each call.
 #[global_allocator]

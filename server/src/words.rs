@@ -79,6 +79,19 @@ pub fn vote_reason(word: &str) -> String {
     phrase.to_owned()
 }
 
+/// What a replica lacks that is so many generations behind. The writes of sidecars raise no generation.
+#[must_use]
+pub(crate) fn missed_writes(generations: u64, is_sidecar: bool) -> String {
+    if is_sidecar { "an unknown number of writes".to_owned() } else { count(generations, "write", "writes") }
+}
+
+/// A size as in `1.5 MB`.
+#[must_use]
+pub fn size(bytes: u64) -> String {
+    let unit = [(1e9, "GB"), (1e6, "MB"), (1e3, "kB")].into_iter().find(|(unit, _)| bytes as f64 >= *unit);
+    unit.map_or_else(|| format!("{bytes} B"), |(unit, name)| format!("{:.1} {name}", bytes as f64 / unit))
+}
+
 /// Why a supervisor withholds its votes, from the word that is stored.
 #[must_use]
 pub fn recusal_reason(word: &str) -> String {
@@ -108,6 +121,7 @@ pub fn change_reason(word: &str) -> String {
         "writes_failed" => "its writes failed",
         "replication_failed" => "its writes reached too few replicas",
         "unreachable" => "it was unreachable, and the supervisors that voted it up were silent",
+        "handed_over" => "its sidecar could not vouch for its data",
         "switchover" => "planned switchover",
         "balance" => "primaries were spread",
         "authoritative" => "data loss was accepted",

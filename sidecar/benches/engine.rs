@@ -79,9 +79,8 @@ async fn main() {
     let paths = (0..repositories).map(|number| format!("tenants/{number:024}"));
     stream::iter(paths).for_each_concurrent(64, |path| async move { write(cluster, &path).await }).await;
     until("all are idle", async || (0..3).all(|node| cluster.engine(node).active() == 0)).await;
-    // A new era frees what idle repositories keep, and nothing else.
     let before = IN_USE.load(Relaxed);
-    cluster.engine(0).new_era().await;
+    cluster.engine(0).forget_idle();
     println!(
         "{repositories} idle primaries with paths of 32 bytes: {} bytes each",
         (before - IN_USE.load(Relaxed)) / repositories

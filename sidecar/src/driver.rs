@@ -2,118 +2,30 @@
 
 use crate::{
     engine::{Error, Shared},
+    findings::Kind,
     link::Link,
+    mailbox::{Event, Mailbox, Notice, random},
     payload::Payload,
-    protocol::{Call, CallId, Effect, Entry, Input, Message, Refusal, Replica, SnapshotHeader, Suspended},
+    protocol::{Call, CallId, Doubt, Durable, Effect, Input, Lag, Message, Replica, Route, Suspended},
     service,
     snapshot::{self, Fetched},
-    store::{self, Head, Responses, Store, Trim},
+    store::{self, Head, Store, Trim},
 };
 use futures_util::FutureExt as _;
-use quorate::rules::{ids::Storage, time::Timestamp};
+use quorate::rules::{ids::Storage, sidecar::Condition, time::Timestamp};
 use std::{collections::HashMap, io, ops::Range, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    sync::{mpsc, oneshot},
     task::{AbortHandle, JoinSet},
     time::timeout,
 };
 
 /// How long an idle repository keeps its task.
 const LINGER: Duration = Duration::from_millis(500);
-/// Maximum number of messages from other nodes in a mailbox. Each other event answers an effect or belongs to a call.
-const MESSAGES_MAX: usize = 1_024;
+/// The pause between two updates of the lag that operators see.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// A repository that sends a larger message gets a stream of its own, so that it delays no other.
 const SHARED_BYTES_MAX: u64 = 256 * 1_024;
-
-pub(crate) fn random() -> u64 {
-    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
-    high ^ low
-}
-
-pub(crate) enum Event {
-    Input(Input<Payload>),
-    Message {
-        input: Input<Payload>,
-        _permit: OwnedSemaphorePermit,
-    },
-    Call(CallId, Call<Payload>, mpsc::UnboundedSender<Result<Notice, Error>>),
-    Fetched(u64, Option<(SnapshotHeader, Fetched)>),
-    Trim(Trim),
-    /// The sender is dropped when the replica knows.
-    NewEra(mpsc::Sender<()>),
-}
-
-/// What a caller is told.
-pub(crate) enum Notice {
-    /// The read may begin, its message may pass, or the order is carried out.
-    Proceed,
-    Response(Payload),
-    /// Writes go on when `pause` is dropped.
-    Export {
-        header: SnapshotHeader,
-        responses: Responses,
-        pause: oneshot::Sender<()>,
-    },
-}
-
-#[derive(Clone)]
-pub(crate) struct Mailbox {
-    events: mpsc::UnboundedSender<Event>,
-    messages: Arc<Semaphore>,
-}
-
-/// A call in progress, which ends when this is dropped.
-pub(crate) struct Caller {
-    id: CallId,
-    notices: mpsc::UnboundedReceiver<Result<Notice, Error>>,
-    mailbox: Mailbox,
-}
-
-impl Drop for Caller {
-    fn drop(&mut self) {
-        self.mailbox.input(Input::Ended(self.id));
-    }
-}
-
-impl Caller {
-    pub(crate) async fn next(&mut self) -> Result<Notice, Error> {
-        self.notices.recv().await.unwrap_or(Err(Error::Refused(Refusal::Interrupted)))
-    }
-
-    /// Waits until what the read has got from the service may leave.
-    pub(crate) async fn confirm(&mut self) -> Result<(), Error> {
-        self.mailbox.input(Input::Seen(self.id));
-        self.next().await.map(drop)
-    }
-}
-
-impl Mailbox {
-    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<Event>) {
-        let (events, receiver) = mpsc::unbounded_channel();
-        (Self { events, messages: Arc::new(Semaphore::new(MESSAGES_MAX)) }, receiver)
-    }
-
-    pub(crate) fn post(&self, event: Event) {
-        // If the task has failed, callers learn it from their closed channel.
-        let _ = self.events.send(event);
-    }
-
-    pub(crate) fn input(&self, input: Input<Payload>) {
-        self.post(Event::Input(input));
-    }
-
-    pub(crate) fn message(&self, from: Storage, message: Message<Vec<Entry<Payload>>>) {
-        if let Ok(_permit) = Arc::clone(&self.messages).try_acquire_owned() {
-            self.post(Event::Message { input: Input::Message(from, message), _permit });
-        }
-    }
-
-    pub(crate) fn call(self, call: Call<Payload>) -> Caller {
-        let (id, (sender, notices)) = (CallId(random()), mpsc::unbounded_channel());
-        self.post(Event::Call(id, call, sender));
-        Caller { id, notices, mailbox: self }
-    }
-}
 
 enum Snapshot {
     Fetching(AbortHandle),
@@ -125,6 +37,10 @@ struct Driver {
     path: Arc<str>,
     mailbox: Mailbox,
     head: Head,
+    /// As last stored.
+    durable: Durable,
+    /// They wait until the replica is at rest.
+    resting: Vec<oneshot::Sender<()>>,
     callers: HashMap<CallId, mpsc::UnboundedSender<Result<Notice, Error>>>,
     snapshots: HashMap<u64, Snapshot>,
     own_links: HashMap<Storage, Link>,
@@ -140,8 +56,9 @@ pub(crate) async fn run(
     mailbox: Mailbox,
     mut events: mpsc::UnboundedReceiver<Event>,
 ) {
-    let (head, callers, snapshots, own_links, work, fetches) = Default::default();
-    let mut driver = Driver { shared, path, mailbox, head, callers, snapshots, own_links, work, fetches };
+    let (head, durable, resting, callers, snapshots, own_links, work, fetches) = Default::default();
+    let mut driver =
+        Driver { shared, path, mailbox, head, durable, resting, callers, snapshots, own_links, work, fetches };
     let served = AssertUnwindSafe(driver.serve(suspended, &mut events)).catch_unwind().await;
     let Err(error) = served.unwrap_or_else(|_| Err(io::Error::other("its task has panicked"))) else { return };
     tracing::error!(%error, path = &*driver.path, "the log of a repository has failed");
@@ -168,6 +85,11 @@ pub(crate) async fn run(
 /// Runs an import or a removal within its timeout, and logs its error.
 async fn succeeds(shared: &Shared, path: &str, what: &str, work: impl Future<Output = io::Result<()>>) -> bool {
     let done = timeout(shared.options.import_timeout, work).await.map_err(io::Error::from).flatten();
+    shared.findings.clear(path, &shared.name, Kind::Importing);
+    match &done {
+        Ok(()) => shared.findings.clear(path, &shared.name, Kind::Failing),
+        Err(error) => shared.findings.set(path, &shared.name, Condition::Failing(format!("{what}: {error}"))),
+    }
     done.inspect_err(|error| tracing::warn!(%error, path, "the {what} has failed")).is_ok()
 }
 
@@ -179,9 +101,13 @@ impl Driver {
     ) -> io::Result<()> {
         let stored;
         (self.head, stored) = self.on_disk(|store, path, _| store.load(path)).await?;
+        self.durable = stored.durable.clone();
         let mut replica = Replica::open(self.shared.name.clone(), stored, random(), suspended);
-        let mut wake: Option<Timestamp> = None;
+        let (mut wake, mut reported): (Option<Timestamp>, _) = (None, self.shared.now());
         loop {
+            if replica.is_at_rest() {
+                self.resting.clear();
+            }
             let next = async {
                 tokio::select! {
                     biased;
@@ -193,6 +119,7 @@ impl Driver {
                 Ok(event) => event?.and_then(|event| self.accept(event)),
                 Err(_) if wake.is_some() => Some((Input::Timer, None)),
                 Err(_) => {
+                    self.report(replica.lags()).await?;
                     // The table and this task have one sender each.
                     let may_end = || replica.is_idle() && events.is_empty() && events.sender_strong_count() == 2;
                     if self.shared.repositories.retire(&self.path, replica.suspend(), may_end) {
@@ -201,7 +128,7 @@ impl Driver {
                     None
                 }
             };
-            let Some((input, _told)) = input else { continue };
+            let Some((input, told)) = input else { continue };
             let mut next = Some(input);
             while let Some(input) = next.take() {
                 let output = replica.handle(self.shared.now(), input);
@@ -210,15 +137,64 @@ impl Driver {
                     next = self.carry_out(effect).await?.or(next);
                 }
             }
+            told.into_iter().for_each(|told| _ = told.send(()));
+            if self.shared.now().since(reported) >= REPORT_INTERVAL {
+                reported = self.shared.now();
+                self.report(replica.lags()).await?;
+            }
         }
     }
 
-    /// The input for an event, with what is to be dropped after it.
-    fn accept(&mut self, event: Event) -> Option<(Input<Payload>, Option<mpsc::Sender<()>>)> {
+    async fn report(&mut self, lags: Option<Vec<(Storage, Lag)>>) -> io::Result<()> {
+        let Some(lags) = lags else { return Ok(()) };
+        let mut found = Vec::new();
+        for (storage, lag) in lags {
+            let index = match lag {
+                Lag::At(index) => index,
+                Lag::AtMost(index) => index.min(self.shared.findings.lags_at(&self.path, &storage).unwrap_or(index)),
+            };
+            if let Some(writes) = self.head.index().checked_sub(index).filter(|writes| *writes > 0) {
+                let bytes = self.on_disk(move |store, _, head| store.bytes_after(head, index)).await?;
+                found.push((storage, index, Condition::Lagging { writes, bytes }));
+            }
+        }
+        self.shared.findings.set_lags(&self.path, found);
+        Ok(())
+    }
+
+    fn verify_if_due(&mut self, route: &Route) {
+        let (now, interval) = (self.shared.now(), self.shared.options.verify_interval);
+        if self.head.verified.zip(interval).is_some_and(|(last, interval)| now.since(Timestamp(last)) >= interval) {
+            self.head.verified = Some(now.0);
+            let (shared, path, route) = (Arc::clone(&self.shared), Arc::clone(&self.path), route.clone());
+            // Replicas that differ report that themselves.
+            self.shared.spawn(async move { _ = shared.verify(&path, route).await });
+        }
+    }
+
+    /// The node's epoch log gets its part first, because only a change leads here.
+    async fn persist(&mut self, durable: Durable) -> io::Result<()> {
+        let is_new = (&durable.fence, durable.recorded) != (&self.durable.fence, self.durable.recorded);
+        if let Some(claim) = durable.fence.as_ref().filter(|_| is_new) {
+            self.shared.epochs.store(claim, durable.recorded).await?;
+        }
+        if durable.doubt == Some(Doubt::Outvoted) && self.durable.doubt != durable.doubt {
+            tracing::error!(path = &*self.path, "the replicas agree on another result than this primary's");
+            self.shared.findings.set(&self.path, &self.shared.name, Condition::Outvoted);
+        }
+        self.durable = durable.clone();
+        self.on_disk(move |store, path, _| store.persist(path, &durable)).await
+    }
+
+    /// The input for an event, with who waits for it.
+    fn accept(&mut self, event: Event) -> Option<(Input<Payload>, Option<oneshot::Sender<()>>)> {
         let input = match event {
             Event::Input(Input::Ended(call)) => self.callers.remove(&call).map(|_| Input::Ended(call))?,
             Event::Input(input) | Event::Message { input, .. } => input,
             Event::Call(id, call, caller) => {
+                if let Call::Write(route, _) | Call::Read(route) = &call {
+                    self.verify_if_due(route);
+                }
                 self.callers.insert(id, caller);
                 Input::Call(id, call)
             }
@@ -232,7 +208,11 @@ impl Driver {
             Event::Trim(Trim { log, expired, excess }) => {
                 (log == self.head.log).then_some(Input::Trim { expired, excess })?
             }
-            Event::NewEra(told) => return Some((Input::NewEra, Some(told))),
+            Event::Awaited(input, told) => return Some((input, Some(told))),
+            Event::Rest(resting) => {
+                self.resting.push(resting);
+                Input::Timer
+            }
         };
         Some((input, None))
     }
@@ -263,7 +243,7 @@ impl Driver {
     async fn carry_out(&mut self, effect: Effect<Payload>) -> io::Result<Option<Input<Payload>>> {
         let (shared, path, now) = (Arc::clone(&self.shared), Arc::clone(&self.path), self.shared.now());
         match effect {
-            Effect::Persist(durable) => self.on_disk(move |store, path, _| store.persist(path, &durable)).await?,
+            Effect::Persist(durable) => self.persist(durable).await?,
             Effect::LogIntent => self.on_disk(|store, path, head| store.set_intent(path, head, true)).await?,
             Effect::DropIntent => self.on_disk(|store, path, head| store.set_intent(path, head, false)).await?,
             Effect::LogEntry(entry) => {
@@ -324,6 +304,8 @@ impl Driver {
             }
             Effect::Diverged(Payload { method, .. }) => {
                 tracing::error!(path = &*path, method, "this replica's result differs from the primary's");
+                let method = Some(method).filter(|method| method != service::VERIFY);
+                shared.findings.set(&path, &shared.name, Condition::Diverged { method });
             }
             Effect::Send(to, message) => self.send(to, message).await?,
             // The protocol asks again.

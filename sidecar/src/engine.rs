@@ -1,11 +1,13 @@
 //! The public handle of all repositories on one node.
 
 use crate::{
-    driver::{Caller, Event, Notice, random},
+    findings::Findings,
     link::{self, Link, Network, Stream},
+    mailbox::{Caller, Event, Notice, random},
     options::Options,
     payload::{Body, Incomplete, Payload},
-    protocol::{self, Call, Claim, Input, Refusal, Reply, RequestId, Retry, Route, State, Write},
+    protocol::{self, Call, Claim, Input, Refusal, RequestId, Retry, Route, Write},
+    read,
     repositories::Repositories,
     service::{self, Service},
     snapshot::{self, Snapshots, TRANSFERS_MAX},
@@ -13,11 +15,14 @@ use crate::{
     wire::{self, Hello},
 };
 use bytes::Bytes;
-use futures_util::stream;
-use http::{HeaderValue, Request, Response};
-use http_body::Body as _;
-use http_body_util::{BodyExt as _, StreamBody};
-use quorate::rules::{ids::Storage, time::Timestamp};
+use futures_util::future::{BoxFuture, join_all};
+use http::{Request, Response};
+use quorate::rules::{
+    epoch::{Epoch, Generation},
+    ids::Storage,
+    sidecar::{Command, Finding, Order, Totals},
+    time::Timestamp,
+};
 use std::{
     collections::HashMap,
     io,
@@ -27,10 +32,10 @@ use std::{
 };
 use tokio::{
     io::BufStream,
-    sync::{Semaphore, mpsc, watch},
+    sync::{Semaphore, mpsc, oneshot, watch},
     time::{Instant, sleep, timeout},
 };
-use tower::{BoxError, Service as _};
+use tower::BoxError;
 
 /// Changes with each boot of a Linux machine. Elsewhere each start counts as a reboot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -47,21 +52,16 @@ pub struct Ports<S> {
     pub snapshots: Arc<dyn Snapshots>,
     /// The way to other engines.
     pub network: Arc<dyn Network>,
+    /// Where supervisors read the node's epochs.
+    pub epochs: Arc<dyn Epochs>,
     /// Takes requests for any supervisor, each with its repository's path. Replies come as [`Order::Reply`].
     pub supervisors: mpsc::Sender<(Arc<str>, protocol::Request)>,
 }
 
-/// What a supervisor tells an engine about one repository. Each is the [`Input`] of the same name.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Order {
-    /// An election, a removal or a rename.
-    Fence(Claim),
-    /// The reply to the request with this id.
-    Reply(u64, Reply),
-    /// Import a snapshot.
-    Import(Claim, State),
-    /// Distrust this replica's data.
-    Resync,
+/// The node's epoch log, by which supervisors notice an older disk and correct an older database.
+pub trait Epochs: Send + Sync + 'static {
+    /// Returns when a repository's latest election, and the last generation that it got, are on disk.
+    fn store(&self, claim: &Claim, recorded: Option<(Epoch, Generation)>) -> BoxFuture<'static, io::Result<()>>;
 }
 
 /// Why a call has no response from the service.
@@ -80,6 +80,9 @@ pub enum Error {
     /// The service failed during a read or a digest.
     #[error("the service has failed: {0}")]
     Service(BoxError),
+    /// The replicas or the database have not confirmed it within `write_timeout`. A write may have been applied.
+    #[error("too few replicas have confirmed the call in time")]
+    Unconfirmed,
     /// The log's disk has failed. A write may have been applied.
     #[error("the log cannot be written or read: {0}")]
     Log(Arc<io::Error>),
@@ -92,6 +95,10 @@ pub(crate) struct Shared {
     pub(crate) service: Service,
     pub(crate) snapshots: Arc<dyn Snapshots>,
     pub(crate) network: Arc<dyn Network>,
+    pub(crate) epochs: Arc<dyn Epochs>,
+    pub(crate) findings: Findings,
+    /// Why the last sweep could not write to the store.
+    failure: Mutex<Option<String>>,
     pub(crate) supervisors: mpsc::Sender<(Arc<str>, protocol::Request)>,
     pub(crate) repositories: Repositories,
     pub(crate) exports: Semaphore,
@@ -130,6 +137,35 @@ impl Shared {
         tokio::task::spawn_blocking(move || work(&store)).await?
     }
 
+    pub(crate) fn call(self: &Arc<Self>, path: &str, call: Call<Payload>) -> Caller {
+        self.repositories.mailbox(self, path).call(call)
+    }
+
+    async fn logged(
+        self: &Arc<Self>,
+        path: &str,
+        route: Route,
+        id: RequestId,
+        retry: Option<Retry>,
+        request: Payload,
+    ) -> Result<Payload, Error> {
+        let transfer = Duration::from_nanos(request.length.saturating_mul(NANOS_PER_BYTE));
+        let mut call = self.call(path, Call::Write(route, Write { id, retry, request, transfer }));
+        // The primary and a replica may each take the time of a write.
+        match timeout(self.options.write_timeout * 2, call.next()).await.map_err(|_| Error::Unconfirmed)?? {
+            Notice::Response(response) => Ok(response),
+            Notice::Proceed | Notice::Export { .. } => Err(Error::Refused(Refusal::Interrupted)),
+        }
+    }
+
+    /// Returns when a write quorum is equal. If the others outvote the primary, it ends with [`Refusal::Interrupted`].
+    pub(crate) async fn verify(self: &Arc<Self>, path: &str, route: Route) -> Result<(), Error> {
+        let request = Payload { method: service::VERIFY.to_owned(), ..Payload::of(Bytes::new()) };
+        let response = self.logged(path, route, RequestId(uuid::Uuid::new_v4().as_u128()), None, request).await?;
+        let error = response.inline.filter(|error| !error.is_empty());
+        error.map_or(Ok(()), |error| Err(Error::Service(String::from_utf8_lossy(&error).into())))
+    }
+
     /// The link that all repositories share.
     pub(crate) fn link(self: &Arc<Self>, to: Storage) -> Link {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
@@ -159,7 +195,8 @@ impl Engine {
         let boot = std::fs::read_to_string(BOOT_ID).unwrap_or_else(|_| random().to_string());
         let store = Store::open(directory, boot)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
-        let (Ports { service, snapshots, network, supervisors }, (_is_open, is_open)) = (ports, watch::channel(()));
+        let (Ports { service, snapshots, network, epochs, supervisors }, (_is_open, is_open)) =
+            (ports, watch::channel(()));
         let shared = Arc::new(Shared {
             name,
             options,
@@ -168,6 +205,9 @@ impl Engine {
             service: service::boxed(service),
             snapshots,
             network,
+            epochs,
+            findings: Findings::default(),
+            failure: Mutex::default(),
             supervisors,
             repositories: Repositories::default(),
             exports: Semaphore::new(TRANSFERS_MAX),
@@ -207,68 +247,15 @@ impl Engine {
             };
         head.uri.path().clone_into(&mut request.method);
         let retry = retry.map(|retry| Retry { age: retry.age + arrived.elapsed(), ..retry });
-        let stored = self.logged(path, route, id, retry, request).await?;
+        let stored = shared.logged(path, route, id, retry, request).await?;
         let mut response = Response::new(stored.body());
         *response.headers_mut() = stored.headers.headers();
         Ok(response)
     }
 
-    async fn logged(
-        &self,
-        path: &str,
-        route: Route,
-        id: RequestId,
-        retry: Option<Retry>,
-        request: Payload,
-    ) -> Result<Payload, Error> {
-        let transfer = Duration::from_nanos(request.length.saturating_mul(NANOS_PER_BYTE));
-        match self.call(path, Call::Write(route, Write { id, retry, request, transfer })).next().await? {
-            Notice::Response(response) => Ok(response),
-            Notice::Proceed | Notice::Export { .. } => Err(Error::Refused(Refusal::Interrupted)),
-        }
-    }
-
-    /// Has all replicas take the digest of their data at one position, while writes pause. Those that differ import a snapshot.
-    ///
-    /// Returns when a write quorum is equal. If the others outvote the primary, it ends with [`Refusal::Interrupted`].
-    pub async fn verify(&self, path: &str, route: Route) -> Result<(), Error> {
-        let request = Payload { method: service::VERIFY.to_owned(), ..Payload::of(Bytes::new()) };
-        let response = self.logged(path, route, RequestId(uuid::Uuid::new_v4().as_u128()), None, request).await?;
-        let error = response.inline.filter(|error| !error.is_empty());
-        error.map_or(Ok(()), |error| Err(Error::Service(String::from_utf8_lossy(&error).into())))
-    }
-
-    /// Deletes the data of a replica that the database no longer counts on. Refused at the claim's primary.
-    pub async fn remove(&self, path: &str, claim: Claim) -> Result<(), Error> {
-        self.call(path, Call::Remove(claim)).next().await.map(drop)
-    }
-
     /// A linearizable read. Each part of its response is held until what it may show is confirmed.
-    pub async fn read(&self, path: &str, route: Route, mut request: Request<Body>) -> Result<Response<Body>, Error> {
-        let mut caller = self.call(path, Call::Read(route));
-        caller.next().await?;
-        let mut service = service::ready(&self.shared).await.ok_or(Error::Refused(Refusal::ServiceUnavailable))?;
-        request.headers_mut().insert("quorate-role", HeaderValue::from_static("primary"));
-        let response = unless_refused(&mut caller, service.call(request)).await?.map_err(Error::Service)?;
-        caller.confirm().await?;
-        if response.body().is_end_stream() {
-            return Ok(response);
-        }
-        let next = async |(mut caller, mut body): (Caller, Body)| -> Result<_, BoxError> {
-            let Some(frame) = unless_refused(&mut caller, body.frame()).await?.transpose()? else { return Ok(None) };
-            caller.confirm().await?;
-            Ok(Some((frame, (caller, body))))
-        };
-        Ok(response.map(|body| Body::new(StreamBody::new(stream::try_unfold((caller, body), next)))))
-    }
-
-    /// A copier's order. Returns when the database may record this replica as up to date.
-    pub async fn catch_up(&self, path: &str, route: Route) -> Result<(), Error> {
-        self.call(path, Call::CatchUp(route)).next().await.map(drop)
-    }
-
-    fn call(&self, path: &str, call: Call<Payload>) -> Caller {
-        self.shared.repositories.mailbox(&self.shared, path).call(call)
+    pub async fn read(&self, path: &str, route: Route, request: Request<Body>) -> Result<Response<Body>, Error> {
+        read::read(&self.shared, path, route, request).await
     }
 
     /// Passes a supervisor's order to a repository.
@@ -277,13 +264,56 @@ impl Engine {
             Order::Fence(claim) => Input::Fence(claim),
             Order::Reply(id, reply) => Input::Reply(id, reply),
             Order::Import(claim, replaces) => Input::Import(claim, replaces),
-            Order::Resync => Input::Resync,
         });
     }
 
-    /// Tells all repositories that the database was restored or promoted, and returns when they know.
-    pub async fn new_era(&self) {
-        self.shared.repositories.new_era().await;
+    /// Carries out a supervisor's command.
+    pub async fn command(&self, path: &str, command: Command) -> Result<(), Error> {
+        let shared = &self.shared;
+        let stored = async |input| {
+            let done = shared.repositories.mailbox(shared, path).awaited(input);
+            done.await.map_err(|_| Error::Log(Arc::new(io::Error::other("see the sidecar's log"))))
+        };
+        match command {
+            Command::CatchUp(route) => shared.call(path, Call::CatchUp(route)).next().await.map(drop),
+            Command::Remove(claim) => shared.call(path, Call::Remove(claim)).next().await.map(drop),
+            Command::Fence(claim) => stored(Input::Fence(claim)).await,
+            Command::Resync => stored(Input::Resync).await,
+            Command::Verify(route) => shared.verify(path, route).await,
+            Command::Confirm(route) => {
+                let mut caller = shared.call(path, Call::Read(route));
+                caller.next().await?;
+                caller.confirm().await
+            }
+        }
+    }
+
+    /// Must return before a supervisor reads the generations in [`Epochs`].
+    pub async fn before_comparison(&self) {
+        join_all(self.shared.repositories.mailboxes().into_iter().map(|of| of.awaited(Input::Comparison))).await;
+    }
+
+    /// Returns when the service has finished its work and the log is synced, so that neither a restart nor a reboot costs a snapshot.
+    /// Stop passing calls and streams first.
+    pub async fn until_at_rest(&self) {
+        let at_rest = self.shared.repositories.mailboxes().into_iter().map(|mailbox| {
+            let (resting, at_rest) = oneshot::channel();
+            mailbox.post(Event::Rest(resting));
+            at_rest
+        });
+        join_all(at_rest).await;
+    }
+
+    /// What operators should know about replicas, the gravest first, with the totals of all.
+    #[must_use]
+    pub fn findings(&self) -> (Vec<Finding>, Totals) {
+        self.shared.findings.listed()
+    }
+
+    /// Why the log cannot be written.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        self.shared.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Serves a stream that another engine has opened.
@@ -301,18 +331,16 @@ impl Engine {
         });
     }
 
+    /// Frees what idle repositories keep, so that a benchmark can measure it. Each needs the database again.
+    #[doc(hidden)]
+    pub fn forget_idle(&self) {
+        self.shared.repositories.forget_idle();
+    }
+
     /// The number of repositories that have a task now.
     #[must_use]
     pub fn active(&self) -> usize {
         self.shared.repositories.active()
-    }
-}
-
-/// A read ends with its epoch, also while the service is silent.
-async fn unless_refused<T>(caller: &mut Caller, service: impl Future<Output = T>) -> Result<T, Error> {
-    tokio::select! {
-        done = service => Ok(done),
-        Err(refused) = caller.next() => Err(refused),
     }
 }
 
@@ -322,7 +350,10 @@ async fn sweep(shared: Arc<Shared>) {
         sleep(SWEEP_INTERVAL).await;
         let (now, Options { log_age_max, log_bytes_max, .. }) = (shared.now(), shared.options.clone());
         let mut own = std::mem::take(&mut sweeper);
-        match shared.blocking(move |store| Ok((own.sweep(store, now, log_age_max, log_bytes_max)?, own))).await {
+        let swept = shared.blocking(move |store| Ok((own.sweep(store, now, log_age_max, log_bytes_max)?, own))).await;
+        let failure = swept.as_ref().err().map(|error| format!("its log cannot be written: {error}"));
+        *shared.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+        match swept {
             Ok((trims, next)) => {
                 sweeper = next;
                 trims

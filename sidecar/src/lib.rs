@@ -1,35 +1,44 @@
-//! Log-based replication for an unmodified gRPC service. No command runs it yet.
+//! Log-based replication for an unmodified gRPC service.
 //!
-//! An [`Engine`] wraps a tower service. It reaches other engines over the byte streams of a [`Network`], and supervisors over a channel.
+//! A [`Sidecar`] is a storage node to supervisors and routers. It wraps any tower service: `quorate sidecar` gives it a connection
+//! ([`connect`]), and a Rust service can give it its own routes. Inside it an [`Engine`] replicates the calls.
 //!
 //! | file | job |
 //! |---|---|
 //! | [`protocol`] | all decisions, as a state machine for each repository |
-//! | `engine` | the public handle: calls of clients, orders of supervisors |
-//! | `repositories` | which repositories have a task, and what idle ones keep |
+//! | `node` | the gRPC server around the engine: routers' calls, control streams, peers, health |
+//! | `engine`, `read` | the engine's handle: calls of clients, orders of supervisors |
+//! | `repositories`, `mailbox` | which repositories have a task, what idle ones keep, and how events reach them |
 //! | `driver` | the task of one repository, which carries out the protocol's effects |
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
 //! | `store` | the logs and request tables on disk, and their expiry |
 //! | `link`, `wire` | streams between engines, and their format |
 //! | `snapshot` | whole repositories: export, import and transfer |
+//! | `findings` | lag, imports and divergence, for operators |
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, unreachable_pub, rustdoc::broken_intra_doc_links, clippy::unwrap_used, clippy::expect_used)]
 
 mod driver;
 mod engine;
+mod findings;
 mod link;
+mod mailbox;
+mod node;
 mod options;
 mod payload;
 pub mod protocol;
+mod read;
 mod repositories;
 mod service;
 mod snapshot;
 mod store;
 mod wire;
 
-pub use engine::{Engine, Error, Order, Ports};
+pub use engine::{Engine, Epochs, Error, Ports};
 pub use link::{Network, Stream};
+pub use node::{Settings, Sidecar, connect};
 pub use options::Options;
 pub use payload::Body;
+pub use service::NotSent;
 pub use snapshot::{CommandLines, Commands, Data, Methods, Snapshots, proto};

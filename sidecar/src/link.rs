@@ -2,13 +2,14 @@
 
 use crate::{
     engine::Shared,
+    findings::Kind,
     payload::Payload,
     protocol::{Entry, Message, WINDOW},
     store::payloads,
     wire::{self, Hello, unless_stalled},
 };
 use futures_util::future::BoxFuture;
-use quorate::rules::{backoff::Backoff, ids::Storage};
+use quorate::rules::{backoff::Backoff, ids::Storage, sidecar::Condition};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream},
@@ -35,7 +36,14 @@ pub(crate) type Buffered = BufStream<Box<dyn Stream>>;
 type Outgoing = (Arc<str>, Message<Vec<Entry<Payload>>>);
 
 pub(crate) async fn open(shared: &Shared, to: &Storage, hello: &Hello) -> io::Result<Buffered> {
-    let mut stream = BufStream::new(timeout(CONNECT_WITHIN, shared.network.connect(to)).await??);
+    let connected = timeout(CONNECT_WITHIN, shared.network.connect(to)).await.map_err(io::Error::from).flatten();
+    match &connected {
+        Ok(_) => shared.findings.clear("", to, Kind::Failing),
+        Err(error) => {
+            shared.findings.set("", to, Condition::Failing(format!("{} cannot connect: {error}", shared.name)))
+        }
+    }
+    let mut stream = BufStream::new(connected?);
     wire::write(&mut stream, hello).await?;
     unless_stalled(stream.flush()).await?;
     Ok(stream)

@@ -20,6 +20,8 @@ pub struct Options {
     pub ready_timeout: Duration,
     /// An import or a removal that takes longer is given up. Default: one hour.
     pub import_timeout: Duration,
+    /// A repository that is called is verified when this time has passed since its last verification. Default: a day.
+    pub verify_interval: Option<Duration>,
     /// The rate of all snapshots that this node sends. Default: 100 MiB a second.
     pub snapshot_bytes_per_second: NonZeroU64,
     /// Methods whose responses may differ between replicas, as `/package.Service/Method`.
@@ -37,6 +39,7 @@ impl Default for Options {
             write_timeout: Duration::from_secs(600),
             ready_timeout: Duration::from_secs(1),
             import_timeout: Duration::from_secs(3_600),
+            verify_interval: Some(Duration::from_secs(86_400)),
             snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
             volatile_methods: BTreeSet::new(),
             replica_authorization: None,

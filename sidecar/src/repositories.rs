@@ -1,8 +1,9 @@
 //! A repository has a task only while something happens to it. An idle one keeps a few words if it is primary here, and else nothing.
 
 use crate::{
-    driver::{self, Event, Mailbox},
+    driver,
     engine::Shared,
+    mailbox::Mailbox,
     protocol::{Input, Members, Round, Suspended},
 };
 use quorate::rules::ids::Storage;
@@ -68,16 +69,13 @@ impl Repositories {
         }
     }
 
-    /// Returns when no primary relies on its members any more.
-    pub(crate) async fn new_era(&self) {
-        let (done, mut all_done) = tokio::sync::mpsc::channel::<()>(1);
-        {
-            let mut table = self.table();
-            (table.idle, table.members) = Default::default();
-            table.active.values().for_each(|mailbox| mailbox.post(Event::NewEra(done.clone())));
-        }
-        drop(done);
-        all_done.recv().await;
+    /// The repositories that have a task.
+    pub(crate) fn mailboxes(&self) -> Vec<Mailbox> {
+        self.table().active.values().cloned().collect()
+    }
+
+    pub(crate) fn forget_idle(&self) {
+        self.table().idle = HashMap::new();
     }
 
     pub(crate) fn active(&self) -> usize {

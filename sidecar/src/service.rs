@@ -2,13 +2,16 @@
 
 use crate::{
     engine::Shared,
+    findings::Kind,
     payload::{Body, Incomplete, Payload},
     protocol::Executed,
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
+use quorate::rules::sidecar::Condition;
 use tokio::time::timeout;
+use tonic::Status;
 use tower::{BoxError, Service as _, ServiceExt as _, util::BoxCloneSyncService};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -26,6 +29,20 @@ where
     let boxed_body = |response: Response<B>| response.map(|body| Body::new(body.map_err(Into::into)));
     BoxCloneSyncService::new(service.map_response(boxed_body).map_err(Into::into))
 }
+
+/// The service as generated clients want it.
+pub(crate) type Channel = BoxCloneSyncService<Request<tonic::body::Body>, Response<tonic::body::Body>, Status>;
+
+pub(crate) fn channel(service: Service) -> Channel {
+    let request = |request: Request<tonic::body::Body>| request.map(|body| Body::new(body.map_err(Into::into)));
+    let response = |response: Response<Body>| response.map(tonic::body::Body::new);
+    BoxCloneSyncService::new(service.map_request(request).map_response(response).map_err(Status::from_error))
+}
+
+/// The error of a call that the service has not received. Any other error of a write counts as a crash.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct NotSent(pub BoxError);
 
 /// The service, once it can take a call.
 pub(crate) async fn ready(shared: &Shared) -> Option<Service> {
@@ -64,15 +81,26 @@ pub(crate) async fn execute(shared: &Shared, path: &str, write: &Payload, is_rep
     };
     let (response, digest) = match timeout(shared.options.write_timeout, responded).await {
         Ok(Ok(received)) => received,
+        Ok(Err(Incomplete::Broken(error))) if error.is::<NotSent>() => return Executed::NotSent,
         Ok(Err(why)) => return crashed(write, &why.to_string()),
         Err(_) => return crashed(write, &format!("no response within {:?}", shared.options.write_timeout)),
     };
-    match response.trailers.as_ref().unwrap_or(&response.headers).get("grpc-status") {
-        Some(b"0") if shared.options.volatile_methods.contains(&write.method) => {
-            Executed::Applied { response, digest: 0 }
+    let end = response.trailers.as_ref().unwrap_or(&response.headers);
+    match end.get("grpc-status") {
+        Some(b"0") => {
+            if is_replay {
+                shared.findings.clear(path, &shared.name, Kind::Failing);
+            }
+            let is_volatile = shared.options.volatile_methods.contains(&write.method);
+            Executed::Applied { response, digest: if is_volatile { 0 } else { digest } }
         }
-        Some(b"0") => Executed::Applied { response, digest },
-        Some(_) => Executed::Failed(response),
+        Some(_) => {
+            if let Some(status) = is_replay.then(|| Status::from_header_map(&end.headers())).flatten() {
+                let why = format!("{} fails with {:?}: {}", write.method, status.code(), status.message());
+                shared.findings.set(path, &shared.name, Condition::Failing(why));
+            }
+            Executed::Failed(response)
+        }
         None => crashed(write, "the response has no `grpc-status`"),
     }
 }

@@ -103,7 +103,9 @@ impl FenceRefusal {
     }
 
     /// The status with which the fence of this storage refuses a call before the service runs.
-    pub(crate) fn before_service(&self, at: &Storage) -> Status {
+    #[doc(hidden)] // For the sidecar.
+    #[must_use]
+    pub fn before_service(&self, at: &Storage) -> Status {
         let mut details = self.details();
         details.insert(REFUSED_BY.to_owned(), at.to_string());
         self.status_with(details)

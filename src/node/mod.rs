@@ -82,5 +82,7 @@ pub use generated::{
 };
 pub use peers::{ReplicaChannel, ReplicaMetadata};
 pub use reads::{ReadLayer, ReadService};
+#[doc(hidden)] // For the sidecar.
+pub use storage_node::require_token;
 pub use storage_node::{ReplicaData, StorageNode, StoredRepository};
 pub use transfer::NodeTransfer;

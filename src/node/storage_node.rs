@@ -161,11 +161,7 @@ impl StorageNode {
     pub fn with_token(self, token: &Secret) -> Self {
         let Some(signer) = Signer::new(token, system_clock()) else { return self };
         self.inner.peers.signer.get_or_init(|| Arc::new(signer));
-        let verifier = Verifier::new(token);
-        let check: TokenCheck = Arc::new(move |signature| {
-            verifier.verify_signature(signature, TOKEN_WINDOW).map_err(|why| why.to_string())
-        });
-        Self { fence: self.fence.token(check), inner: self.inner }
+        Self { fence: require_token(self.fence, token), inner: self.inner }
     }
 
     /// The layer in front of all services of the server: the fence, and a check that lets only up-to-date replicas answer reads.
@@ -185,6 +181,16 @@ impl StorageNode {
         let path = metadata::path(request.metadata().as_ref());
         Ok(StoredRepository { id: EpochGuard::of(request)?.repository(), path })
     }
+}
+
+/// A fence that refuses calls which are not signed with this token.
+#[doc(hidden)]
+#[must_use]
+pub fn require_token(fence: FenceLayer, token: &Secret) -> FenceLayer {
+    let verifier = Verifier::new(token);
+    let check: TokenCheck =
+        Arc::new(move |signature| verifier.verify_signature(signature, TOKEN_WINDOW).map_err(|why| why.to_string()));
+    fence.token(check)
 }
 
 fn failed(operation: &'static str, path: &Path, error: io::Error) -> EpochStoreError {

@@ -16,6 +16,7 @@
 //! | [`inspection`] | what operators see: availability, forecasts, summaries of changes |
 //! | [`labels`] | the names that operators give to the cluster and its zones |
 //! | `replication` | when replicas that need data are searched for and brought up to date |
+//! | `sidecar` | what supervisors and routers tell sidecars, and who takes over when one hands over |
 //! | [`epoch`] | whether the database is stale, and whether a node has lost data |
 //! | [`ids`], [`address`], [`settings`], [`time`] | the vocabulary of all of them |
 //!
@@ -39,4 +40,6 @@ pub mod quorum;
 #[doc(hidden)]
 pub mod replication;
 pub mod settings;
+#[doc(hidden)]
+pub mod sidecar;
 pub mod time;

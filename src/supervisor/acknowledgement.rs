@@ -76,7 +76,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Makes sure that later reads do not go to a replica that missed this write. It may have missed earlier ones of other supervisors
     /// that the change feed has not reported yet.
-    fn read_elsewhere(&self, write: &Written) {
+    pub(super) fn read_elsewhere(&self, write: &Written) {
         let Primary { virtual_storage, relative_path, .. } = &write.primary;
         let known = self.inner.synced.last_known(&Target::Path(virtual_storage.clone(), relative_path.clone()));
         if known.is_none_or(|known| !known.storages.is_subset(&write.applied)) {
@@ -84,7 +84,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
     }
 
-    fn applied(&self, write: &Written) -> Result<AppliedWrite, Error> {
+    pub(super) fn applied(&self, write: &Written) -> Result<AppliedWrite, Error> {
         let Written { primary, applied, copies } = write;
         let (Some(repository), Some(fence)) = (primary.repository, primary.fence()) else {
             return Err(Error::Refused(Refused::FenceRequired));

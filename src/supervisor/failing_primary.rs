@@ -48,7 +48,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             return Ok(None);
         };
         // Writes that wait for replicas in vain would only delay the change.
-        let occasion = Occasion { why: failed.failure.as_str(), drains: failed.failure == WriteFailure::Primary };
+        let drains = failed.failure == WriteFailure::Primary;
+        let occasion = Occasion { why: failed.failure.as_str(), drains, renews: false };
         self.change_primary(read, &to, primary.epoch, occasion).await.map(Some)
     }
 }

@@ -25,9 +25,11 @@ mod removal;
 mod replication;
 mod repositories;
 mod retry;
+mod sidecars;
 mod stop;
 mod streams;
 mod switchover;
+mod weak;
 mod wiring;
 mod write_groups;
 mod write_quorum;
@@ -79,6 +81,7 @@ use tokio::{
     sync::{Mutex, Semaphore, watch},
     time::{Instant, timeout, timeout_at},
 };
+use weak::WeakSupervisor;
 
 #[cfg(feature = "grpc")]
 use crate::transport::grpc::GrpcTransport;
@@ -133,6 +136,7 @@ struct Inner<C> {
     replications: replication::Replications<C>,
     write_groups: write_groups::WriteGroups,
     write_quorums: write_quorum::WriteQuorums,
+    sidecars: Arc<sidecars::Streams>,
 }
 
 impl<C> Drop for Inner<C> {
@@ -221,10 +225,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if let Some(problem) = heartbeat_problem(config.heartbeat, &stored.settings) {
             return Err(ConfigError { problems: vec![problem] }.into());
         }
-        let inner = Arc::new(wiring::start_actors(config.clone(), ports, stored)?);
-        let storages =
-            cached_storages::CachedStorages::new(inner.store.clone(), inner.synced.clone(), inner.request_timeout);
-        let supervisor = Supervisor { inner, storages: Arc::new(storages), random: Arc::new(repositories::random) };
+        let supervisor = Self::around(Arc::new(wiring::start_actors(config.clone(), ports, stored)?));
+        supervisor.keep_control_streams();
         let ready = tokio::select! {
             biased;
             () = cancelled => Err(Error::Stopped),

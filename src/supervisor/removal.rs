@@ -9,6 +9,7 @@ use crate::{
         epoch::Generation,
         ids::{NodeId, Storage},
         replication::{RemovalRefusal, RemovalScope, check_removal},
+        sidecar::{Claim, Command},
     },
     store::Refused,
 };
@@ -20,7 +21,7 @@ const REMOVAL_MAX: Duration = Duration::from_secs(600);
 /// How long writes may still be sent to a storage that is no longer assigned. Routers read assignments again after ten seconds.
 const WRITES_STOP: Duration = Duration::from_secs(12);
 /// The generation of a replica whose data may be gone. It is neither elected nor read from.
-const LOST: Generation = Generation(-1);
+pub(super) const LOST: Generation = Generation(-1);
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns the facts about a repository if [`Supervisor::remove_replica`] would remove its replica on this storage, and
@@ -113,7 +114,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let transfer = transfer.ok_or_else(|| RemovalRefusal::NoReplication(storage.clone()))?;
         let known = self.within(self.inner.store.up_to_date(target)).await?;
         let replica_path = known.and_then(|known| known.replica_path);
-        let removed = timeout(REMOVAL_MAX, transfer.remove(Removal { primary, replica_path, node })).await;
+        let removal = async {
+            if !self.is_sidecar(node.node()) {
+                return transfer.remove(Removal { primary, replica_path, node }).await;
+            }
+            let facts = self.repository(target).await?.facts;
+            Ok(self.command(&facts, storage, Command::Remove(Claim::of(&facts).ok_or(Error::NoPrimary)?)).await?)
+        };
+        let removed = timeout(REMOVAL_MAX, removal).await;
         match removed.unwrap_or_else(|_| Err(format!("no answer within {REMOVAL_MAX:?}").into())) {
             Ok(()) => Ok(()),
             Err(error) if error.is::<NoNodeProtocol>() => Err(RemovalRefusal::NoNodeProtocol(storage.clone()).into()),

@@ -1,6 +1,6 @@
 //! Starts and stops replication, and records copies that were made otherwise.
 
-use super::{Supervisor, handover::Handover, node_list::NodeList};
+use super::{Supervisor, WeakSupervisor, handover::Handover, node_list::NodeList};
 use crate::{
     actors::{
         Change, ChildSpec, ConfiguredNodes, ElectorConfig, FirstElection, NodeHandle, Relay, ReplicationProgress,
@@ -15,7 +15,8 @@ use crate::{
         election::{Fence, Primary, Target},
         epoch::{Epoch, Generation},
         ids::{ClusterId, NodeId, Storage},
-        replication::{ReplicationOptions, check_copy, may_be_ahead},
+        replication::{CopyRefusal, ReplicationOptions, check_copy, may_be_ahead},
+        sidecar::Claim,
     },
     store::{ClaimedReplication, Current, Store, StoreError, StoreErrorKind, StoreOp, UnfinishedCopy},
     transport::{EpochLogs, Transport},
@@ -103,6 +104,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let (state, started) = (ReplicationState::new(), Arc::downgrade(&transfer));
         let transfers = Transfers {
             transfer,
+            supervisor: self.downgrade(),
             nodes: inner.nodes.subscribe(),
             cluster: inner.cluster.clone(),
             transport: Arc::clone(&inner.transport),
@@ -139,7 +141,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// `generation` is that of the repository **before** the copy began ([`Supervisor::repository`]). If writes were acknowledged
     /// since, the replica stays outdated. A higher recorded generation of the replica stays.
     ///
-    /// With `expected` only if the repository is still under that epoch. Errors: [`CopyError::Refused`] for the primary, and for
+    /// With `expected` only if the repository is still under that epoch. Errors: [`CopyError::Refused`] for the primary, a sidecar, and
     /// a generation that the repository does not have; [`Error::NodeNotFound`]; [`Error::StaleEpoch`] if another primary was
     /// elected meanwhile; [`Error::RepositoryNotFound`].
     pub async fn record_copy(
@@ -157,6 +159,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         if expected.is_some() && expected != facts.epoch {
             return Err(Error::StaleEpoch(Current { epoch: facts.epoch, primary: facts.primary }).into());
+        }
+        if self.is_sidecar(&node) {
+            return Err(CopyRefusal::IsSidecar(node.storage).into());
         }
         check_copy(&facts, storage, generation)?;
         let fence = facts.primary.clone().zip(facts.epoch).map(|(primary, epoch)| Fence { epoch, primary });
@@ -179,9 +184,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 }
 
-/// Calls the application's transfer with the handles of both nodes.
+/// Calls the application's transfer with the handles of both nodes. Sidecars catch up by their own protocol.
 struct Transfers<C> {
     transfer: Arc<dyn ReplicaTransfer<C>>,
+    supervisor: WeakSupervisor<C>,
     nodes: watch::Receiver<NodeList<C>>,
     cluster: ClusterId,
     transport: Arc<dyn Transport<Connection = C>>,
@@ -217,6 +223,7 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
         };
         let (transfer, store, limit) = (Arc::clone(&self.transfer), Arc::clone(&self.store), self.timeout);
         let elector = replica.fence.is_none().then(|| self.elector.clone());
+        let of_sidecars = self.is_of_sidecars(replica).then(|| self.supervisor.clone());
         // Also calls the method inside the future, so that its panic is caught.
         Some(Box::pin(async move {
             if let Some(primary) = other {
@@ -227,7 +234,15 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
                 replication.active_primary = is_active.then_some(primary);
             }
             let target = Target::Id(replication.repository);
-            let copied = transfer.transfer(replication).await;
+            let copied = match of_sidecars {
+                None => transfer.transfer(replication).await,
+                Some(supervisor) => {
+                    let Replication { repository, fence, target, .. } = replication;
+                    let claim =
+                        fence.map(|Fence { epoch, primary }| Claim { repository, epoch, primary: Some(primary) });
+                    supervisor.upgrade()?.catch_up(claim, target.storage()).await.map_err(Into::into)
+                }
+            };
             // Nodes copy only under an epoch, and nobody may look this repository up.
             if let (Err(_), Some(elector)) = (&copied, elector)
                 && let Ok(Some(Ok(found))) =
@@ -241,6 +256,10 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
     }
 
     fn hold_writes(&self, replica: &ClaimedReplication, lasting: Duration) -> BoxFuture<'static, bool> {
+        if self.is_of_sidecars(replica) {
+            // Their writes raise no generation, so they need not wait.
+            return Box::pin(ready(true));
+        }
         let Some(primary) = self.primary(replica) else { return Box::pin(ready(false)) };
         let node = NodeId::new(primary.virtual_storage.clone(), primary.storage.clone());
         let Some(connection) = self.nodes.borrow().node(&node).map(NodeHandle::connection) else {
@@ -251,7 +270,8 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
     }
 
     fn finish_writes(&self, replica: &ClaimedReplication) -> BoxFuture<'static, ()> {
-        let (handover, primary) = (Arc::clone(&self.handover), self.primary(replica));
+        let (handover, primary) =
+            (Arc::clone(&self.handover), self.primary(replica).filter(|_| !self.is_of_sidecars(replica)));
         Box::pin(async move {
             if let Some(primary) = primary {
                 handover.drain(&primary).await;
@@ -261,6 +281,12 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
 }
 
 impl<C> Transfers<C> {
+    fn is_of_sidecars(&self, replica: &ClaimedReplication) -> bool {
+        let is_sidecar =
+            |storage: &Storage| self.logs.is_of_sidecar(&NodeId::new(replica.virtual_storage.clone(), storage.clone()));
+        is_sidecar(&replica.target) || is_sidecar(&replica.source)
+    }
+
     fn primary(&self, replica: &ClaimedReplication) -> Option<Primary> {
         let Fence { epoch, primary: storage } = replica.fence.clone()?;
         Some(Primary {

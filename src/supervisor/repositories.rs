@@ -13,6 +13,7 @@ use crate::{
         epoch::{Epoch, FactsVersion, Generation},
         health::{QuorumPolicy, Verdict},
         ids::{NodeId, RelativePath, RepositoryId, Storage, VirtualStorage, Voter},
+        sidecar::Claim,
     },
     store::{
         Acknowledged, COUNT_LIMIT, Created, Deleted, ElectionSnapshot, NewRepository, Outcome, PrimaryChange, Refused,
@@ -69,10 +70,16 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Deletes a repository by id. `fence` contains the epoch and primary known to the caller; only profile `praefect`
-    /// accepts calls without it. Errors: [`Error::RepositoryNotFound`], [`Error::StaleEpoch`], [`Error::Refused`].
+    /// accepts calls without it. Errors: [`Error::RepositoryNotFound`], [`Error::StaleEpoch`], [`Error::Refused`]. After
+    /// [`Error::Sidecar`] it is deleted, but routers that do not reach the database may still write to it.
     pub async fn repository_delete(&self, repository: RepositoryId, fence: Option<&Fence>) -> Result<Deleted, Error> {
         self.ensure_database_current()?;
-        self.invalidating(repository, || self.inner.store.repository_delete(repository, fence)).await
+        let of_sidecars = self.facts_of_sidecars(repository).await?;
+        let deleted = self.invalidating(repository, || self.inner.store.repository_delete(repository, fence)).await?;
+        if let Some((facts, Fence { epoch, primary })) = of_sidecars.zip(fence.cloned()) {
+            self.fence_removed(&facts, Claim { repository, epoch, primary: Some(primary) }).await?;
+        }
+        Ok(deleted)
     }
 
     /// Deletes a repository that was created for a write which had no effect, unless another write has been acknowledged. Errors:
@@ -82,7 +89,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         self.invalidating(repository, || self.inner.store.repository_discard(repository)).await
     }
 
-    /// Changes a repository's path. Errors: those of [`Supervisor::repository_delete`], and `Refused(PathTaken)`.
+    /// Changes a repository's path. Errors: those of [`Supervisor::repository_delete`], `Refused(PathTaken)`, and
+    /// [`Error::Unsupported`] with sidecars.
     pub async fn repository_rename(
         &self,
         repository: RepositoryId,
@@ -90,6 +98,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         to: &RelativePath,
     ) -> Result<(), Error> {
         self.ensure_database_current()?;
+        if self.facts_of_sidecars(repository).await?.is_some() {
+            return Err(Error::Unsupported(
+                "a service behind sidecars finds its data by the path, so it cannot be renamed",
+            ));
+        }
         self.invalidating(repository, || self.inner.store.repository_rename(repository, fence, to)).await
     }
 

@@ -10,6 +10,7 @@ use crate::{
         epoch::Epoch,
         failover::FailoverChange,
         ids::{DecisionId, NodeId, Storage},
+        sidecar::successor,
     },
     store::{CasOutcome, Current, ElectionSnapshot, FailoverBatch, FailoverOutcome, Proposal, StoreError},
     telemetry,
@@ -25,6 +26,8 @@ pub(super) struct Occasion {
     pub(super) why: &'static str,
     /// Whether the change waits for running writes.
     pub(super) drains: bool,
+    /// Whether a sidecar has asked for it, by `rules::sidecar::successor`. It may give the same primary a new epoch.
+    pub(super) renews: bool,
 }
 
 /// Pauses after a write changed the repository meanwhile.
@@ -53,7 +56,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         to: &Storage,
         expected: Option<Epoch>,
     ) -> Result<Primary, Error> {
-        self.change_primary(read, to, expected, Occasion { why: "switchover", drains: true }).await
+        self.change_primary(read, to, expected, Occasion { why: "switchover", drains: true, renews: false }).await
     }
 
     pub(super) async fn change_primary(
@@ -61,7 +64,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         mut read: ElectionSnapshot,
         to: &Storage,
         expected: Option<Epoch>,
-        Occasion { why, drains }: Occasion,
+        Occasion { why, drains, renews }: Occasion,
     ) -> Result<Primary, Error> {
         let target = Target::Id(read.facts.repository);
         let (mut deadline, mut retry) = (Instant::now() + self.inner.request_timeout, RETRY);
@@ -69,15 +72,18 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         loop {
             self.ensure_database_current()?;
             let (facts, settings) = (&read.facts, &read.settings.settings);
-            if facts.primary.as_ref() == Some(to) {
+            let is_renewal = renews && facts.primary.as_ref() == Some(to) && facts.epoch == expected;
+            if facts.primary.as_ref() == Some(to) && !is_renewal {
                 return Ok(facts.led_by(to.clone(), facts.epoch));
             }
             if expected.is_some() && expected != facts.epoch {
                 return Err(Error::StaleEpoch(Current { epoch: facts.epoch, primary: facts.primary.clone() }));
             }
             let proposer = self.voter().ok_or(Error::Stopped)?;
-            check_switchover(facts, settings, &proposer, to)
-                .map_err(|why| Error::SwitchoverRefused { to: to.clone(), why })?;
+            if !is_renewal || successor(facts, settings, &proposer, to).as_ref() != Some(to) {
+                check_switchover(facts, settings, &proposer, to)
+                    .map_err(|why| Error::SwitchoverRefused { to: to.clone(), why })?;
+            }
             if !std::mem::replace(&mut has_asked, true)
                 && let Some(primary) = facts.primary.clone()
             {
@@ -91,7 +97,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             }
             let proposal =
                 proposal(facts, settings, proposer, ElectorConfig::random_number(), Some(to.clone()), why, &[])?;
-            let outcome = if retry == RETRY {
+            let outcome = if retry == RETRY || renews {
                 self.within(commit(|| self.inner.store.primary_cas(&proposal))).await
             } else {
                 self.within(commit(|| self.move_written(&proposal))).await

@@ -171,6 +171,7 @@ pub(super) fn start_actors<T: Transport>(
         replications: Replications::default(),
         write_groups: WriteGroups::default(),
         write_quorums: WriteQuorums::default(),
+        sidecars: Arc::default(),
     })
 }
 

@@ -5,10 +5,12 @@ use crate::{
     actors::NodeHandle,
     error::Error,
     rules::{
-        election::{Primary, Target},
+        election::{ElectionFacts, Primary, Target},
+        epoch::{Era, FactsVersion},
         health::Verdict,
         ids::{NodeId, RepositoryId, Storage},
         quorum::{Access, ReplicaSet, WriteQuorum},
+        sidecar::{Claim, Route},
     },
     store::{ReplicationScan, UpToDate},
     telemetry,
@@ -48,6 +50,7 @@ struct Replicas {
     /// The entry of the cache of up-to-date replicas before the read. Whatever removes it outdates this, too.
     cached: Option<Weak<UpToDate>>,
     configured: BTreeSet<Storage>,
+    version: (Era, FactsVersion),
     set: ReplicaSet,
     up_to_date: BTreeSet<Storage>,
 }
@@ -75,16 +78,44 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Errors: [`Error::NoWriteQuorum`] if the write would be applied and not count. A copy that would give the repository its
     /// quorum then goes before all others, and starts at once. [`Error::RepositoryNotFound`], [`Error::StoreUnavailable`].
     pub async fn write_quorum(&self, primary: &Primary, quorum: WriteQuorum) -> Result<WriteTargets<C>, Error> {
+        let replicas = self.writable(primary, quorum).await?;
+        let others = replicas.set.hosts().filter(|storage| **storage != primary.storage);
+        let others = others.filter_map(|storage| self.reachable(primary, storage));
+        Ok(WriteTargets { replicas: others.collect(), needed: replicas.set.needed(quorum) })
+    }
+
+    /// What a router sends a sidecar with each call. Errors: those of [`Supervisor::write_quorum`].
+    #[doc(hidden)]
+    pub async fn sidecar_route(&self, primary: &Primary, quorum: WriteQuorum) -> Result<Route, Error> {
+        let (repository, epoch) = primary.repository.zip(primary.epoch).ok_or(Error::NoPrimary)?;
+        let claim = Claim { repository, epoch, primary: Some(primary.storage.clone()) };
+        let replicas = self.writable(primary, quorum).await?;
+        Ok(Route::new(claim, replicas.version, &replicas.set, quorum))
+    }
+
+    async fn writable(&self, primary: &Primary, quorum: WriteQuorum) -> Result<Arc<Replicas>, Error> {
         let replicas = self.replicas(primary).await?;
-        let node = |storage: &Storage| self.reachable(primary, storage);
-        let ready = replicas.up_to_date.iter().filter(|storage| node(storage).is_some()).cloned().collect();
-        let needed = replicas.set.needed(quorum);
+        let ready = replicas.up_to_date.iter().filter(|storage| self.reachable(primary, storage).is_some());
+        let ready = ready.cloned().collect();
         if replicas.set.access(quorum, &ready) != Access::Writable {
             self.restore_write_quorum(primary);
-            return Err(Error::NoWriteQuorum { ready: replicas.set.copies(&ready), needed });
+            return Err(Error::NoWriteQuorum {
+                ready: replicas.set.copies(&ready),
+                needed: replicas.set.needed(quorum),
+            });
         }
-        let others = replicas.set.hosts().filter(|storage| **storage != primary.storage).filter_map(node);
-        Ok(WriteTargets { replicas: others.collect(), needed })
+        Ok(replicas)
+    }
+
+    /// A repository's storages by what they count for under this supervisor's configuration.
+    pub(super) fn replica_set(&self, facts: &ElectionFacts) -> ReplicaSet {
+        let recorded = facts.replicas.iter().filter(|replica| !replica.marked);
+        let recorded = recorded.map(|replica| replica.storage.clone()).collect();
+        ReplicaSet::new(
+            &self.configured(&facts.virtual_storage),
+            &facts.assignments.iter().cloned().collect(),
+            &recorded,
+        )
     }
 
     /// A node that the primary can be expected to reach, even if this supervisor does not.
@@ -113,12 +144,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let _ = self.storages.consistent_storages(&target).await;
         let (at, cached) = (Instant::now(), cached());
         let facts = self.repository(&Target::Id(id)).await?.facts;
-        let recorded = facts.replicas.iter().filter(|replica| !replica.marked);
-        let current = recorded.clone().filter(|replica| Some(replica.generation) == facts.generation);
-        let up_to_date = current.map(|replica| replica.storage.clone()).collect();
-        let recorded = recorded.map(|replica| replica.storage.clone()).collect();
-        let set = ReplicaSet::new(&configured, &facts.assignments.iter().cloned().collect(), &recorded);
-        let replicas = Arc::new(Replicas { at, cached, configured, set, up_to_date });
+        let (version, set, up_to_date) =
+            ((facts.era, facts.facts_version), self.replica_set(&facts), facts.up_to_date());
+        let replicas = Arc::new(Replicas { at, cached, configured, version, set, up_to_date });
         let mut known = locked(known);
         if known.len() >= KEPT_MAX {
             known.clear();

@@ -269,6 +269,41 @@ pub const REPLICATIONS_QUEUED: Metric = Metric {
     help: "Replicas on the node that are outdated or missing, as last counted by this supervisor; absent without \
            replication",
 };
+/// Replication lag in writes.
+pub const SIDECAR_LAG_WRITES: Metric = Metric {
+    name: "quorate_sidecar_lag_writes",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage", "storage"],
+    help: "Log entries that out-of-sync replicas lack, over the repositories whose primary is this sidecar",
+};
+/// Replication lag in bytes.
+pub const SIDECAR_LAG_BYTES: Metric = Metric {
+    name: "quorate_sidecar_lag_bytes",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage", "storage"],
+    help: "The size of those entries",
+};
+/// Snapshots in progress.
+pub const SIDECAR_IMPORTS: Metric = Metric {
+    name: "quorate_sidecar_imports",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage", "storage"],
+    help: "Snapshots that the sidecar is importing",
+};
+/// Progress of snapshots.
+pub const SIDECAR_IMPORT_BYTES: Metric = Metric {
+    name: "quorate_sidecar_import_bytes",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage", "storage"],
+    help: "Bytes that it has received of them",
+};
+/// Replicas that have diverged.
+pub const SIDECAR_DIVERGED: Metric = Metric {
+    name: "quorate_sidecar_diverged",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage", "storage"],
+    help: "Its replicas that differed from the others in the last hour, and needed a snapshot",
+};
 /// Transfers by outcome.
 pub const REPLICATIONS: Metric = Metric {
     name: "quorate_replications_total",
@@ -378,6 +413,11 @@ pub const ALL: &[&Metric] = &[
     &REPLICATIONS_QUEUED,
     &REPLICATIONS,
     &REPLICATION,
+    &SIDECAR_LAG_WRITES,
+    &SIDECAR_LAG_BYTES,
+    &SIDECAR_IMPORTS,
+    &SIDECAR_IMPORT_BYTES,
+    &SIDECAR_DIVERGED,
     &STORE_OPERATION,
     &STORE_ERRORS,
     &ACTOR_RESTARTS,

@@ -17,11 +17,13 @@ pub mod metrics;
 pub mod prometheus;
 mod recorder;
 mod replication;
+mod sidecar;
 mod store;
 
 pub(crate) use recorder::ProbeRecorder;
 pub use recorder::{Meter, Recorder};
 pub(crate) use replication::{CatchingUp, new_replicas_not_queued, replication_query_failed};
+pub(crate) use sidecar::{control_stream_ended, sidecar_request_failed};
 pub(crate) use store::MeteredStore;
 
 use crate::{

@@ -353,7 +353,7 @@ impl Meter {
     }
 }
 
-fn names(node: &NodeId) -> [&str; 2] {
+pub(super) fn names(node: &NodeId) -> [&str; 2] {
     [node.virtual_storage.as_str(), node.storage.as_str()]
 }
 

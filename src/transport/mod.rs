@@ -40,10 +40,11 @@ use crate::{
             prober::Via,
         },
         ids::NodeId,
+        sidecar::{FromSidecar, ToSidecar},
     },
     support::causes::Causes,
 };
-use futures_util::future::BoxFuture;
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -300,6 +301,16 @@ pub trait Transport: Send + Sync + 'static {
     fn announce<'a>(&'a self, connection: &'a Self::Connection, primary: &'a Primary) -> BoxFuture<'a, ()> {
         let _ = (connection, primary);
         Box::pin(std::future::ready(()))
+    }
+    /// Opens the control stream of a sidecar. Default: it ends at once.
+    #[doc(hidden)]
+    fn control(
+        &self,
+        connection: &Self::Connection,
+        messages: BoxStream<'static, ToSidecar>,
+    ) -> BoxStream<'static, Result<FromSidecar, String>> {
+        let _ = (connection, messages);
+        Box::pin(futures_util::stream::empty())
     }
 }
 

@@ -142,7 +142,7 @@ const CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("uuid", &["store", "transport::grpc", "fencing", "node", "actors", "supervisor", "testing"]),
-    ("serde_json", &["store", "fencing", "actors", "supervisor", "testing"]),
+    ("serde_json", &["store", "transport::grpc", "fencing", "actors", "supervisor", "testing"]),
     ("toml", &["config"]),
     ("humantime", &["config", "support::tls"]),
     ("url", &["config", "transport", "store::postgres"]),

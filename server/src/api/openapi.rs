@@ -51,6 +51,8 @@ use utoipa::OpenApi;
         model::ManualCopy,
         model::RecordedCopy,
         model::ReplicaRemoval,
+        model::Resync,
+        model::Verification,
         model::FullFailure,
         operations::OperationRequest,
         operations::OperationReport,
@@ -222,6 +224,8 @@ const ROUTES: &[Route] = &[
     Route { method: "get", path: "/api/v1/copies", operation: "listOutdatedReplicas", does: "Replicas that wait for a catch-up, page by page. A page may be empty although there are more: go on while `next` is set", parameters: &[text("virtual_storage", "only needed if there are several"), text("node", "only replicas on this storage"), Parameter { name: "after", kind: Kind::RepositoryId, does: "`next` of the page before" }], body: None, answer: one("OutdatedReplicasAnswer", "OutdatedReplicaPage"), errors: DATABASE },
     Route { method: "post", path: "/api/v1/copies", operation: "recordCopy", does: "Records a copy that was made by hand or by a script. Read `generation` before the copy begins. Needs the role `operator`", parameters: &[], body: Some("ManualCopy"), answer: one("RecordedCopyAnswer", "RecordedCopy"), errors: CHANGE },
     Route { method: "post", path: "/api/v1/removals", operation: "removeReplica", does: "Removes a replica that should no longer exist, with its data. Planned, carried out and retried like an operation. Needs the role `admin`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("ReplicaRemoval"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
+    Route { method: "post", path: "/api/v1/resyncs", operation: "resyncReplica", does: "Has a sidecar replace its replica by a snapshot. Planned, carried out and retried like an operation. Needs the role `operator`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("Resync"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
+    Route { method: "post", path: "/api/v1/verifications", operation: "verify", does: "Has sidecars compare their replicas, and replace those that differ. `next` is set if there was a problem. Planned, carried out and retried like an operation. Needs the role `operator`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("Verification"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "post", path: "/api/v1/zones", operation: "changeZone", does: "Says in which zone a node is, or drains all nodes of a zone. Planned, carried out and retried like an operation. Needs the role `operator`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("ZoneRequest"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "get", path: "/api/v1/events", operation: "streamEvents", does: "Server-sent events of type `overview`: the current state, then a new one at least every second", parameters: &[], body: None, answer: one("OverviewAnswer", "Overview"), errors: &[401, 429] },
 ];

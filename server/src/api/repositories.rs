@@ -5,6 +5,7 @@ use crate::{
     access::Role,
     explain,
     model::{self, Acknowledged, Acknowledgement, Lookup, Source, UpToDateReplica},
+    overview::sidecars::{findings, sentence},
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use quorate::{
@@ -153,7 +154,11 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
         };
         let last = last.as_ref().map(history::change);
         let conditions = supervisor.conditions().await?;
-        Ok(explain::explain(&snapshot, last, supervisor.voter().as_ref(), pause.as_ref(), &conditions))
+        let (of, path) = (&snapshot.facts.virtual_storage, snapshot.facts.relative_path.as_str());
+        let reports = supervisor.sidecar_reports();
+        let found = findings(&reports).filter(|(node, found)| node.virtual_storage == *of && found.path == path);
+        let sidecars = supervisor.has_sidecars(of).then(|| found.map(|(_, found)| sentence(found)).collect());
+        Ok(explain::explain(&snapshot, last, supervisor.voter().as_ref(), pause.as_ref(), &conditions, sidecars))
     });
     read.await
 }

@@ -1,9 +1,11 @@
 //! `quorate dev`
 
+use super::sidecar::SnapshotCommands;
 use crate::{
     cli::{Cli, Exit, Trouble, block_on},
-    dev::{self, Action, Plan},
+    dev::{self, Action, Nodes, Plan},
 };
+use std::path::PathBuf;
 
 /// Run a whole cluster on this machine, to watch and to break
 #[derive(Debug, clap::Args)]
@@ -24,21 +26,46 @@ pub(super) struct Dev {
     /// Number of supervisors
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     supervisors: u16,
-    /// With a COMMAND: an idempotent method of yours, such as /my.Blobs/Put
+    /// With a COMMAND on a node library: an idempotent method of yours, such as /my.Blobs/Put
     #[arg(long, alias = "repeatable", value_name = "METHOD", requires = "command")]
     idempotent: Vec<String>,
     /// Port of the first supervisor's page. The other supervisors use the next ones, and each router the port 10 above
     #[arg(long, default_value_t = 8470)]
     port: u16,
-    /// Your own storage nodes: a command that also takes --name, --listen and --data
+    /// Run the built-in service on the node library, instead of behind sidecars
+    #[arg(long, conflicts_with = "command")]
+    library: bool,
+    /// COMMAND is a plain service, which takes --listen and --data, and runs behind sidecars
+    #[arg(long, requires = "command")]
+    sidecar: bool,
+    /// With --sidecar: as for `quorate sidecar`
+    #[arg(long, value_name = "FILE", requires = "sidecar")]
+    authorization_file: Option<PathBuf>,
+    /// With a COMMAND: the metadata key that names the repository
+    #[arg(long, value_name = "KEY", default_value = "quorate-path", requires = "command")]
+    path_key: String,
+    /// With a COMMAND: a method of yours that only reads, although its name does not begin with Get, List or the like
+    #[arg(long, value_name = "METHOD", requires = "command")]
+    reads: Vec<String>,
+    /// Your own service. Without --sidecar it has a node library, and takes --name, --listen and --data
     #[arg(last = true, value_name = "COMMAND", conflicts_with = "story")]
     command: Vec<String>,
+    #[command(flatten)]
+    snapshots: SnapshotCommands,
 }
 
 impl Dev {
     pub(super) fn run(self, _: &Cli) -> Result<Exit, Trouble> {
-        let Self { action, story, json, database, supervisors, idempotent, port, command } = self;
-        let plan = Plan { supervisors, database, port: (!story).then_some(port), command, idempotent };
+        let Self { action, story, json, database, supervisors, idempotent, port, command, path_key, reads, .. } = self;
+        let mut flags = self.snapshots.arguments();
+        if !flags.is_empty() && !self.sidecar {
+            return Err(Trouble::new(Exit::Usage, "--export needs --sidecar"));
+        }
+        flags.extend(self.authorization_file.map(|file| format!("--authorization-file={}", file.display())));
+        let is_plain = self.sidecar || (command.is_empty() && !self.library);
+        let nodes = if is_plain { Nodes::Sidecars(flags) } else { Nodes::Library };
+        let port = (!story).then_some(port);
+        let plan = Plan { supervisors, database, port, nodes, command, idempotent, path_key, reads };
         block_on(async {
             let ended = match action {
                 Some(action) => dev::send(&action).await,

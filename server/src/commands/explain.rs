@@ -49,14 +49,14 @@ fn print(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
             text.push('\n');
         }
         text += &table;
-        of.fixes.iter().fold(text, |text, fix| text + &plain(fix) + "\n")
+        answer.data.sidecars.iter().flatten().chain(&of.fixes).fold(text, |text, fix| text + &plain(fix) + "\n")
     };
     let answer = printer.answer(answer, rows, text)?;
     Ok(Exit::well_if(answer.data.explanation.writable))
 }
 
 /// The replicas of a repository, then its learners.
-fn replicas(FullExplanation { explanation, availability, .. }: &FullExplanation) -> Vec<Vec<String>> {
+fn replicas(FullExplanation { explanation, availability, sidecars, .. }: &FullExplanation) -> Vec<Vec<String>> {
     let is = |storage: &String, role: fn(&Availability) -> &Vec<String>| {
         availability.as_ref().is_some_and(|of| role(of).contains(storage))
     };
@@ -66,6 +66,7 @@ fn replicas(FullExplanation { explanation, availability, .. }: &FullExplanation)
             _ if is_removed => "-".to_owned(),
             Some(0) => "yes".to_owned(),
             _ if is(&replica.storage, |of| &of.unassigned) => "unassigned".to_owned(),
+            Some(_) if sidecars.is_some() => "no".to_owned(),
             Some(missing) => format!("{missing} behind"),
             None => "lost".to_owned(),
         };

@@ -28,13 +28,16 @@ mod repo;
 mod resume;
 mod serve;
 mod settings;
+mod sidecar;
 mod status;
 mod storage;
 mod supervisors;
 mod switchover;
 mod token_create;
 mod undrain;
+mod verify;
 mod what_if;
+mod with_parent;
 mod zone;
 
 use crate::cli::{
@@ -86,6 +89,7 @@ macro_rules! group {
 commands! {
     Command:
     serve => Serve,
+    sidecar => Sidecar,
     dev => Dev,
     status => Status,
     nodes => Nodes,
@@ -97,6 +101,7 @@ commands! {
     dataloss => Dataloss,
     what_if => WhatIf,
     check => Check,
+    verify => Verify,
     events => Events,
     events => HookWatchdog,
     switchover => Switchover,
@@ -120,10 +125,11 @@ commands! {
     completions => Completions,
     man => Man,
     storage => Storage,
+    with_parent => WithParent,
 }
 
 group! {
-    /// Records of repositories. Only `remove-replica` touches files
+    /// Records of repositories. Only `resync` and `remove-replica` touch files
     Repo, RepoCommand:
     repo::add => Add,
     repo::rename => Rename,
@@ -131,6 +137,7 @@ group! {
     repo::list => List,
     repo::outdated => Outdated,
     repo::copied => Copied,
+    repo::resync => Resync,
     repo::remove_replica => RemoveReplica,
     repo::remove => Remove,
 }

@@ -2,10 +2,9 @@
 
 use crate::cli::{Cli, Exit, Trouble, block_on};
 use quorate::rules::ids;
-use rustix::process::{Signal, set_parent_process_death_signal};
-use std::{net::SocketAddr, os::unix::process::CommandExt as _, path::PathBuf, process::Command};
+use std::{net::SocketAddr, path::PathBuf};
 
-/// Started by `quorate dev`: a node of the blob service, or of COMMAND, that dies with its parent
+/// Started by `quorate dev`: the blob service
 #[derive(Debug, clap::Args)]
 #[command(hide = true)]
 pub(super) struct Storage {
@@ -15,26 +14,20 @@ pub(super) struct Storage {
     listen: SocketAddr,
     #[arg(long)]
     data: PathBuf,
-    #[arg(last = true)]
-    command: Vec<String>,
+    /// Without the node library
+    #[arg(long)]
+    plain: bool,
 }
 
 impl Storage {
     pub(super) fn run(self, _: &Cli) -> Result<Exit, Trouble> {
-        let Self { name, listen, data, command } = self;
-        let failed = |text: String| Trouble::new(Exit::Wrong, text);
-        // Also kills a frozen process, and survives `exec`.
-        set_parent_process_death_signal(Some(Signal::KILL)).map_err(|error| failed(error.to_string()))?;
-        if let [program, arguments @ ..] = command.as_slice() {
-            let mut command = Command::new(program);
-            command
-                .args(arguments)
-                .args(["--name", name.as_str(), "--listen", &listen.to_string(), "--data"])
-                .arg(data);
-            return Err(failed(format!("{program:?} cannot be started: {}", command.exec())));
-        }
-        let served =
-            async { quorate_blobs::serve(name, listen, &data).await.map_err(|error| failed(error.to_string())) };
-        block_on(async { served.await.map(|()| Exit::Well) })
+        let Self { name, listen, data, plain } = self;
+        block_on(async {
+            let served = match plain {
+                true => crate::dev::serve_plain(name.as_str(), listen, &data).await,
+                false => quorate_blobs::serve(name, listen, &data).await,
+            };
+            served.map(|()| Exit::Well).map_err(|error| Trouble::new(Exit::Wrong, error.to_string()))
+        })
     }
 }

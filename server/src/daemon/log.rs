@@ -29,13 +29,13 @@ const END_MAX: Duration = Duration::from_secs(1);
 /// Time between two reports of dropped lines.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-pub(super) struct Log {
+pub(crate) struct Log {
     lines: NonBlocking,
     writer: WorkerGuard,
 }
 
 /// Starts the log. `RUST_LOG` selects other levels than INFO.
-pub(super) fn start(format: LogFormat) -> Log {
+pub(crate) fn start(format: LogFormat) -> Log {
     let filter = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
     let filter = filter.unwrap_or_else(|| {
         Targets::new().with_default(LevelFilter::INFO).with_target("actix_server", LevelFilter::WARN)
@@ -60,12 +60,12 @@ pub(super) fn start(format: LogFormat) -> Log {
 
 impl Log {
     /// Writes a line that is no log line.
-    pub(super) fn say(&self, text: &str) {
+    pub(crate) fn say(&self, text: &str) {
         let _ = self.lines.clone().write_all(format!("{text}\n").as_bytes());
     }
 
     /// Reports dropped lines as soon as new ones are read.
-    pub(super) fn report_dropped(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn report_dropped(&self) -> impl Future<Output = ()> + use<> {
         let dropped: ErrorCounter = self.lines.error_counter();
         async move {
             let (mut due, mut reported) = (interval(REPORT_EVERY), 0);
@@ -81,7 +81,7 @@ impl Log {
     }
 
     /// Waits until the last lines are written, if they are read.
-    pub(super) fn end(self) {
+    pub(crate) fn end(self) {
         let (done, ended) = mpsc::channel::<()>();
         thread::spawn(move || {
             drop(self.writer);

@@ -3,12 +3,12 @@
 mod access;
 mod copier;
 mod listeners;
-mod log;
+pub(crate) mod log;
 mod settings;
 mod tls;
 pub(crate) mod token;
 
-pub(crate) use settings::load_checked;
+pub(crate) use settings::{LogFormat, load_checked};
 pub(crate) use tls::ClientCertificate;
 
 use crate::cli::{Exit, Trouble};

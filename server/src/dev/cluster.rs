@@ -50,9 +50,19 @@ pub(crate) struct Plan {
     pub(crate) database: Option<String>,
     /// The port of the first page. `None`: any free ports.
     pub(crate) port: Option<u16>,
-    /// The user's own nodes, and their idempotent methods.
+    pub(crate) nodes: Nodes,
+    /// The user's own service, and the router's settings for it.
     pub(crate) command: Vec<String>,
     pub(crate) idempotent: Vec<String>,
+    pub(crate) path_key: String,
+    pub(crate) reads: Vec<String>,
+}
+
+/// What replicates the service.
+pub(crate) enum Nodes {
+    /// With these flags.
+    Sidecars(Vec<String>),
+    Library,
 }
 
 pub(super) struct Cluster {
@@ -104,13 +114,16 @@ impl Cluster {
         let (folder, mut ports) = (self.folder.0.clone(), free_ports());
         let mut free_port = || ports.next().ok_or("no port is free");
         for name in ["g1", "g2", "g3"] {
-            let mut node = Node::new(name.parse()?, free_port()?, &folder.join(name), &plan.command)?;
+            let mut node = Node::new(name.parse()?, (free_port()?, free_port()?), &folder.join(name), plan)?;
             node.start().await?;
             self.nodes.push(node);
         }
         let routing = match plan.command.is_empty() {
             true => "idempotent = [\"/quorate.blobs.v1.Blobs/Put\"]".to_owned(),
-            false => format!("create = true\nidempotent = {:?}", plan.idempotent),
+            false => format!(
+                "create = true\nidempotent = {:?}\npath_key = {:?}\nreads = {:?}",
+                plan.idempotent, plan.path_key, plan.reads
+            ),
         };
         for (index, socket) in (0..).zip(&self.sockets) {
             let above = |port: u16, offset| port.checked_add(offset).ok_or("--port is too high");

@@ -1,19 +1,21 @@
 //! `quorate dev`: a whole cluster on this machine, to watch and to break.
 //!
-//! It is the real thing, on loopback: processes of `quorate serve` with their routers, three nodes of the blob service, and a client that
-//! writes through the routers.
+//! It is the real thing, on loopback: processes of `quorate serve` with their routers, three sidecars with the blob service, and a client
+//! that writes through the routers.
 
 mod actions;
 mod cluster;
 mod control;
 mod node;
+mod service;
 mod story;
 mod traffic;
 mod wait;
 
 pub(crate) use actions::Action;
-pub(crate) use cluster::Plan;
+pub(crate) use cluster::{Nodes, Plan};
 pub(crate) use control::send;
+pub(crate) use service::serve as serve_plain;
 pub(crate) use story::tell;
 
 use crate::cli::{Exit, print::say};
@@ -52,7 +54,7 @@ fn introduce(plan: &Plan, cluster: &Cluster) {
     let built_in = |text: &str| if plan.command.is_empty() { text.replace("PATH", PATH) } else { String::new() };
     let service = match plan.command.is_empty() {
         true => format!("service quorate.blobs.v1.Blobs, metadata quorate-path={PATH}"),
-        false => "with your service and the metadata quorate-path=ANY-NAME".to_owned(),
+        false => format!("with your service and the metadata {}=ANY-NAME", plan.path_key),
     };
     say(&format!("\nWatch it:  http://127.0.0.1:{port}/"));
     say(&format!("Break it:  {program} dev kill g1 · freeze g1 · slow g2 500ms · restart g1{}", built_in(" · writes")));

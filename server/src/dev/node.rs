@@ -1,6 +1,9 @@
 //! The process of a storage node.
 
-use super::wait::{Failure, until};
+use super::{
+    cluster::{Nodes, Plan},
+    wait::{Failure, until},
+};
 use crate::cli::print::plain;
 use quorate::rules::ids::Storage;
 use rustix::process::{Pid, Signal, kill_process};
@@ -33,19 +36,32 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// `own`: the user's command; if it is empty, the blob service runs.
-    pub(super) fn new(storage: Storage, port: u16, data: &Path, own: &[String]) -> Result<Node, Failure> {
+    /// The second port is that of a service behind a sidecar.
+    pub(super) fn new(storage: Storage, ports: (u16, u16), data: &Path, plan: &Plan) -> Result<Node, Failure> {
         std::fs::create_dir(data)?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut command = Command::new(std::env::current_exe()?);
-        command.args(["storage", "--name", storage.as_str(), "--listen", &address.to_string(), "--data"]).arg(data);
-        command
-            .arg("--")
-            .args(own)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true);
+        let [address, behind] = [ports.0, ports.1].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let (program, name) = (std::env::current_exe()?, ["--name", storage.as_str()]);
+        let mut command = Command::new(&program);
+        command.args(["with-parent", "--"]);
+        let mut listen = address;
+        if let Nodes::Sidecars(flags) = &plan.nodes {
+            command.arg(&program).arg("sidecar").args(name).args(flags).arg("--data").arg(data.join("quorate"));
+            command.args(["--listen", &address.to_string(), "--service", &format!("tcp://{behind}"), "--"]);
+            // For snapshot commands.
+            command.env("QUORATE_DATA", data);
+            if plan.command.is_empty() && std::env::var_os("RUST_LOG").is_none() {
+                command.env("RUST_LOG", "error");
+            }
+            listen = behind;
+        }
+        match (plan.command.as_slice(), &plan.nodes) {
+            ([], Nodes::Sidecars(_)) => command.arg(&program).args(["storage", "--plain"]).args(name),
+            ([], Nodes::Library) => command.arg(&program).arg("storage").args(name),
+            (own, Nodes::Sidecars(_)) => command.args(own),
+            (own, Nodes::Library) => command.args(own).args(name),
+        };
+        command.args(["--listen", &listen.to_string(), "--data"]).arg(data);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         Ok(Node { storage, address, command, process: None, slowing: JoinSet::new() })
     }
 

@@ -1,6 +1,6 @@
 //! A client that writes through the routers all the time, and keeps count of what was acknowledged.
 
-use super::wait::Failure;
+use super::{service::NODE_KEY, wait::Failure};
 use quorate::{fencing::Claim, rules::election::Primary};
 use quorate_blobs::proto::{Blob, GetRequest, ListRequest, blobs_client::BlobsClient};
 use quorate_server::model;
@@ -90,7 +90,11 @@ impl Traffic {
     /// Reads everything from a node. Returns the number of acknowledged writes, and of those that are missing or wrong.
     pub(super) async fn verify(&self, node: SocketAddr, under: &model::Primary) -> Result<(usize, usize), Failure> {
         let (written, mut held) = (self.written(), HashSet::new());
-        let mut blobs = client(node)?.list(fenced(under, ListRequest {})?).await?.into_inner();
+        let mut request = fenced(under, ListRequest {})?;
+        for (key, value) in [("quorate-path", &*self.path), ("quorate-call", "read"), ("quorate-read", "replica")] {
+            request.metadata_mut().insert(key, value.parse()?);
+        }
+        let mut blobs = client(node)?.list(request).await?.into_inner();
         while let Some(found) = blobs.message().await? {
             held.insert(found);
         }
@@ -111,7 +115,11 @@ async fn write(path: String, mut routers: Vec<BlobsClient<Channel>>, ledger: Arc
         // A failed write is retried at the next router under the same key, which leaves the same data.
         let put = async { Ok::<_, Failure>(routers[failures % count].put(routed(&path, blob(number))?).await?) };
         if let Ok(reply) = put.await {
-            let applied = reply.metadata().get("quorate-applied").and_then(|names| names.to_str().ok());
+            let applied = reply
+                .metadata()
+                .get(NODE_KEY)
+                .or(reply.metadata().get("quorate-applied"))
+                .and_then(|names| names.to_str().ok());
             let Ledger { written, primary, recent } = &mut *lock(&ledger);
             (*written, *primary) = (number + 1, applied.and_then(|names| names.split(',').next()).map(str::to_owned));
             recent.acknowledged += 1;

@@ -139,6 +139,10 @@ pub struct FullExplanation {
     /// What clients can do with the repository, and its copies. Supervisors of earlier versions leave it out.
     #[serde(default)]
     pub availability: Option<Availability>,
+    /// What its sidecars report about lag, snapshots and divergence, a sentence each. `null`: its nodes are no sidecars. With sidecars
+    /// `behind` counts changes of the in-sync set, not writes.
+    #[serde(default)]
+    pub sidecars: Option<Vec<String>>,
 }
 
 /// A [`WhatIf`] with later fields.

@@ -8,6 +8,7 @@ mod availability;
 mod copies;
 mod import;
 mod repositories;
+mod sidecars;
 mod zones;
 
 pub use additions::{FullChange, FullNode, FullStatus, HistoryKind};
@@ -22,6 +23,7 @@ pub use repositories::{
     Acknowledged, Acknowledgement, Explanation, Failure, FullFailure, Lookup, Primary, PrimaryChange, Replica,
     Repository, RepositoryList, RepositoryPage, RepositoryState, UpToDateReplica,
 };
+pub use sidecars::{Resync, Verification};
 pub use zones::{NodeZone, ZoneOperation, ZoneRequest};
 
 use crate::operations::OperationRecord;

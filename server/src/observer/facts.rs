@@ -1,6 +1,9 @@
 //! The state of a cluster at one time, as plain values.
 
-use crate::words::{duration, millis, number};
+use crate::{
+    overview::sidecars::Reports,
+    words::{duration, millis, number},
+};
 use quorate::{
     ClusterStatus,
     messages::health::NodeHealth,
@@ -85,6 +88,16 @@ pub struct Facts {
     pub router: Option<RouterStatus>,
     /// The name of the cluster and the zones of its nodes.
     pub labels: ClusterLabels,
+    /// What the nodes report that are sidecars.
+    pub sidecars: Reports,
+}
+
+impl Facts {
+    /// Whether a supervisor votes the node down for that reason.
+    pub(crate) fn says_it_does_not_serve(&self, node: &NodeId) -> bool {
+        let supervisors = self.cluster.iter().flat_map(|cluster| &cluster.value.supervisors);
+        supervisors.filter_map(|one| one.votes.get(node)).any(|vote| vote.reason.as_deref() == Some("not_serving"))
+    }
 }
 
 /// As in `a transaction of user shop (process 4711) has been open for 8h 2m`.

@@ -248,6 +248,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             ended: self.supervisor.ended().map(|error| error.to_string()),
             router: self.router.get().map(|waiting| waiting.status()),
             labels: self.supervisor.labels(),
+            sidecars: self.supervisor.sidecar_reports(),
         }
     }
 

@@ -10,6 +10,7 @@ mod primaries;
 mod removal;
 mod repositories;
 mod requests;
+mod sidecars;
 mod zones;
 
 pub(crate) use history::{History, Recorded, record};
@@ -21,7 +22,7 @@ pub(crate) use zones::no_zone;
 use crate::{
     access::Role,
     api::mount,
-    model::{Lookup, ReplicaRemoval, ZoneRequest},
+    model::{Lookup, ReplicaRemoval, Resync, Verification, ZoneRequest},
 };
 use actix_web::web::ServiceConfig;
 use serde::{Deserialize, Serialize};
@@ -158,6 +159,8 @@ const REQUEST_MAX: usize = 16 * 1_024;
 /// Mounts each request beside [`OperationRequest`] under its path.
 pub(crate) fn routes<C: Clone + Send + Sync + 'static>(api: &mut ServiceConfig) {
     mount::<C, ReplicaRemoval>(api, "/removals");
+    mount::<C, Resync>(api, "/resyncs");
+    mount::<C, Verification>(api, "/verifications");
     mount::<C, ZoneRequest>(api, "/zones");
 }
 

@@ -32,9 +32,7 @@ pub(super) async fn replication_factor<C: Clone + Send + Sync + 'static>(
     // Removed nodes count, because the change ends their assignments.
     let mut before = supervisor.assignments(&target).await?;
     let configured = before.len();
-    let latest =
-        facts.replicas.iter().filter(|replica| !replica.marked && Some(replica.generation) == facts.generation);
-    let latest: BTreeSet<Storage> = latest.map(|replica| replica.storage.clone()).collect();
+    let latest = facts.up_to_date();
     let is_configured =
         |storage: &Storage| supervisor.node(&NodeId::new(facts.virtual_storage.clone(), storage.clone())).is_some();
     let warning = if latest.is_empty() || latest.iter().any(is_configured) {
@@ -74,6 +72,9 @@ pub(super) async fn accept_dataloss<C: Clone + Send + Sync + 'static>(
     let given_up = match (u64::try_from(lost), replica.generation.0 < 0) {
         (_, true) => "Its data was recorded as lost: the repository may be empty there.".to_owned(),
         (Ok(0) | Err(_), _) => "No acknowledged write is lost.".to_owned(),
+        (Ok(_), _) if context.supervisor.has_sidecars(&facts.virtual_storage) => {
+            "All writes that only others have are given up, however many.".to_owned()
+        }
         (Ok(lost), _) => format!("{} that only others have {} given up.", count(lost, "write", "writes"), {
             if lost == 1 { "is" } else { "are" }
         }),

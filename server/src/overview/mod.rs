@@ -3,6 +3,7 @@
 mod copies;
 mod nodes;
 mod repositories;
+pub(crate) mod sidecars;
 mod status;
 #[cfg(test)]
 mod tests;

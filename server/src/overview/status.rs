@@ -1,6 +1,6 @@
 //! Whether users are affected, by what, and what to do next.
 
-use super::{copies, repositories};
+use super::{copies, repositories, sidecars};
 use crate::{
     model::{Level, Problem, Repositories, Status, Supervisor, SupervisorState},
     observer::{Facts, NodeFacts},
@@ -14,7 +14,7 @@ use quorate::rules::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of problems of one kind that are listed.
-const LISTED_MAX: usize = 5;
+pub(super) const LISTED_MAX: usize = 5;
 
 pub(super) fn status(
     facts: &Facts,
@@ -32,6 +32,7 @@ pub(super) fn status(
     let mut problems = of_the_supervisor(facts);
     problems.extend(counts.into_iter().flat_map(repositories::problems));
     problems.extend(of_nodes(facts));
+    problems.extend(sidecars::problems(facts, healthy));
     problems.extend(of_supervisors(supervisors));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     // Before everything else: it explains why the rest lasts.
@@ -60,6 +61,9 @@ fn headline(
 ) -> String {
     if facts.stale.is_some() {
         return "No write is acknowledged and no primary is elected: the database is an older backup.".to_owned();
+    }
+    if facts.database_error.is_some() && sidecars::are_all(facts) {
+        return "No failover: the database does not answer. Repositories in use are served while their replicas respond.".to_owned();
     }
     if facts.database_error.is_some() {
         return "No write is acknowledged: the database does not answer. Known primaries are still answered."

@@ -161,9 +161,9 @@ impl<B: Clone> Confirmation<B> {
         }
     }
 
-    /// The database may have gone back to a larger in-sync set, and replies from before no longer count.
-    pub(super) fn new_era(&mut self) {
-        (self.members, self.change) = (None, None);
+    /// The database may have forgotten the acknowledgement whose reply is on its way, and no record will correct that.
+    pub(super) fn comparison(&mut self) {
+        self.change = None;
     }
 
     pub(super) fn reply(&mut self, step: &mut Step<B>, local: &mut Local<B>, route: &Route, id: u64, reply: Reply) {
@@ -171,6 +171,10 @@ impl<B: Clone> Confirmation<B> {
             return;
         };
         let Reply::Acknowledged { generation, in_sync, copies } = reply else { return self.fail(step.now) };
+        // The database is an older one. Its correction may bring back replicas that this reply lacks.
+        if local.durable.recorded >= Some((route.claim.epoch, generation)) {
+            return self.fail(step.now);
+        }
         local.persist(step, |durable| durable.recorded = Some((route.claim.epoch, generation)));
         change.reply = Some((generation, Members { names: in_sync, copies }));
         change.until = step.now.after(RECORDED_WITHIN);
@@ -203,7 +207,8 @@ impl<B: Clone> Confirmation<B> {
             let (id, until) = (local.new_id(), step.now.after(REPLY_WITHIN));
             self.change = Some(Change { id, covers, joined: BTreeSet::new(), reply: None, until });
             names.insert(local.name.clone());
-            step.emit(Effect::Ask(Request { claim: route.claim.clone(), id, kind: RequestKind::Acknowledge(names) }));
+            let kind = RequestKind::Acknowledge(names, route.demanded);
+            step.emit(Effect::Ask(Request { claim: route.claim.clone(), id, kind }));
             step.wake_at(until);
         }
     }

@@ -141,14 +141,14 @@ pub enum Input<B> {
         /// Entries up to this index exceed the size limit, and go in any case.
         excess: u64,
     },
-    /// A supervisor announces an election, a removal or a rename.
+    /// A supervisor announces an election or a removal.
     Fence(Claim),
     /// A supervisor's reply to the request with this id.
     Reply(u64, Reply),
     /// A supervisor orders an import from this claim's primary, unless the replica has left this state.
     Import(Claim, State),
-    /// The database has begun another era. Must precede the first report of [`Durable::recorded`] in that era.
-    NewEra,
+    /// A supervisor compares the database, which may be an older one, with the nodes. Must precede each report of [`Durable::recorded`].
+    Comparison,
     /// An operator distrusts this replica's data.
     Resync,
 }

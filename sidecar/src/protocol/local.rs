@@ -4,7 +4,11 @@ use super::{
     CallId, Claim, Dissent, Doubt, Durable, Effect, Entry, Executed, History, Position, SnapshotHeader, State, Stored,
     WINDOW, Write, io::Step,
 };
-use quorate::rules::{backoff::Backoff, epoch::Epoch, ids::Storage, time::Timestamp};
+use quorate::rules::{
+    backoff::Backoff,
+    ids::{RepositoryId, Storage},
+    time::Timestamp,
+};
 use std::{collections::VecDeque, time::Duration};
 
 /// The time without a write after which the log is synced, so that a reboot costs no import.
@@ -34,7 +38,7 @@ pub(super) enum Task<B> {
         ticket: u64,
         position: Position,
         requests_since: Timestamp,
-        lifetime: Option<Epoch>,
+        repository: Option<RepositoryId>,
     },
 }
 
@@ -100,7 +104,7 @@ impl<B: Clone> Local<B> {
     /// Stores a later election.
     pub(super) fn fence(&mut self, step: &mut Step<B>, claim: &Claim) {
         self.forget_pending();
-        if self.lifetime() != Some(claim.lifetime) {
+        if self.repository() != Some(claim.repository) {
             self.discard_log(step);
         }
         self.persist(step, |durable| durable.fence = Some(claim.clone()));
@@ -218,14 +222,15 @@ impl<B: Clone> Local<B> {
     pub(super) fn import(&mut self, step: &mut Step<B>, ticket: u64, header: SnapshotHeader) {
         self.doubt(step, Doubt::Uncertain);
         let requests_since = Timestamp(step.now.0.saturating_sub(header.requests_for));
-        self.task = Some(Task::Import { ticket, position: header.position, requests_since, lifetime: self.lifetime() });
+        self.task =
+            Some(Task::Import { ticket, position: header.position, requests_since, repository: self.repository() });
         step.emit(Effect::Import(ticket));
     }
 
     pub(super) fn imported(&mut self, step: &mut Step<B>, has_succeeded: bool) {
         let running = self.task.take_if(|task| matches!(task, Task::Import { .. }));
-        let Some(Task::Import { ticket, position, requests_since, lifetime }) = running else { return };
-        if has_succeeded && lifetime == self.lifetime() {
+        let Some(Task::Import { ticket, position, requests_since, repository }) = running else { return };
+        if has_succeeded && repository == self.repository() {
             self.reset(step, position, Some(ticket), requests_since);
         } else {
             step.emit(Effect::DropSnapshot(ticket));
@@ -238,8 +243,8 @@ impl<B: Clone> Local<B> {
         }
     }
 
-    fn lifetime(&self) -> Option<Epoch> {
-        self.durable.fence.as_ref().map(|claim| claim.lifetime)
+    fn repository(&self) -> Option<RepositoryId> {
+        self.durable.fence.as_ref().map(|claim| claim.repository)
     }
 
     fn forget_pending(&mut self) {

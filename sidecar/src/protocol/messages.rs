@@ -1,36 +1,8 @@
-//! What replicas send each other, and what a primary asks of a supervisor. Any of it may be lost, delayed, reordered or duplicated.
+//! What replicas send each other. Any of it may be lost, delayed, reordered or duplicated.
 
-use super::{Position, RequestId, State};
-use quorate::rules::{
-    epoch::{Epoch, Era, FactsVersion, Generation},
-    ids::Storage,
-};
+use super::{Claim, Position, RequestId, Route, State};
+use quorate::rules::epoch::Generation;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-
-/// An election, as the database recorded it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
-    /// The fencing token.
-    pub epoch: Epoch,
-    /// `None`: the repository was removed from this path, or renamed.
-    pub primary: Option<Storage>,
-    /// The epoch under which the repository got this path. The log of another lifetime says nothing about the data.
-    pub lifetime: Epoch,
-}
-
-/// What a router or a copier has read from the database.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Route {
-    /// The election.
-    pub claim: Claim,
-    /// Orders the routes of one election.
-    pub version: (Era, FactsVersion),
-    /// The nodes that receive writes.
-    pub hosts: BTreeSet<Storage>,
-    /// The write quorum.
-    pub copies: usize,
-}
 
 /// One step of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,53 +133,4 @@ pub struct Dissent {
     pub position: Position,
     /// The digest of the response.
     pub digest: u64,
-}
-
-/// What a primary asks of any supervisor. The supervisor does nothing unless the database has this claim.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
-    /// The primary's election.
-    pub claim: Claim,
-    /// Echoed in [`Input::Reply`](super::Input::Reply).
-    pub id: u64,
-    /// The content.
-    pub kind: RequestKind,
-}
-
-/// The content of a [`Request`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RequestKind {
-    /// Acknowledge a write for these replicas, which drops the others from the in-sync set.
-    Acknowledge(BTreeSet<Storage>),
-    /// Read the in-sync set.
-    InSync,
-    /// Elect this replica if it is in sync. It may be the primary itself, which then gets a new epoch. No reply.
-    HandOver(Storage),
-    /// If the primary is in sync, send the replica [`Input::Import`](super::Input::Import). No reply.
-    Import {
-        /// The replica that cannot replay.
-        replica: Storage,
-        /// What it has.
-        replaces: State,
-    },
-    /// Record that the primary's replica is lost. No reply.
-    Lost,
-}
-
-/// A supervisor's response to a [`Request`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reply {
-    /// The database has committed [`RequestKind::Acknowledge`].
-    Acknowledged {
-        /// The new generation.
-        generation: Generation,
-        /// The replicas that have it.
-        in_sync: BTreeSet<Storage>,
-        /// The write quorum.
-        copies: usize,
-    },
-    /// The repository's generation, which is 0 until its first acknowledgement, and the replicas that can be elected.
-    InSync(Generation, BTreeSet<Storage>),
-    /// The database has refused the request, or did not respond.
-    Failed,
 }

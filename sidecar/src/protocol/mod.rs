@@ -32,8 +32,10 @@ mod takeover;
 
 pub use confirmation::Members;
 pub use io::{Call, CallId, Durable, Effect, Executed, Input, Output, Refusal, SnapshotHeader, Stored, Write};
-pub use messages::{Claim, Dissent, Entry, Kind, Logged, Message, Reply, Request, RequestKind, Round, Route, Status};
-pub use position::{Doubt, History, Position, State};
+pub use messages::{Dissent, Entry, Kind, Logged, Message, Round, Status};
+pub use peer::Lag;
+pub use position::History;
+pub use quorate::rules::sidecar::{Claim, Doubt, Position, Reply, Request, RequestKind, Route, State};
 pub use replica::{Replica, Suspended};
 pub use requests::{REQUEST_TTL, RequestId, Retry, TRANSIT_MAX};
 

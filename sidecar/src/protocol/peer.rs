@@ -36,6 +36,15 @@ impl Mark {
     }
 }
 
+/// How far a replica that is no member has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lag {
+    /// It has said that it has this index.
+    At(u64),
+    /// It is silent, and has no later index.
+    AtMost(u64),
+}
+
 /// What the primary wants from one replica now.
 pub(super) struct Wanted {
     pub(super) round: Round,
@@ -115,6 +124,14 @@ impl Peer {
 
     fn is_responsive(&self, now: Timestamp) -> bool {
         self.heard_at.is_some_and(|heard| now.since(heard) < SILENT_AFTER)
+    }
+
+    pub(super) fn was_heard_since(&self, time: Timestamp) -> bool {
+        self.heard_at >= Some(time)
+    }
+
+    pub(super) fn lag(&self) -> Lag {
+        if self.confirmed.is_some() { Lag::At(self.applied) } else { Lag::AtMost(self.applied) }
     }
 
     pub(super) fn dissent(&self) -> Option<Dissent> {

@@ -1,18 +1,7 @@
-//! Positions in a repository's log, and what a replica can say about its own.
+//! The positions in a repository's log.
 
-use quorate::rules::epoch::Epoch;
+use super::Position;
 use serde::{Deserialize, Serialize};
-
-/// A place in the log. Two replicas at the same position have the same data. Later epochs sort last, then longer logs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Position {
-    /// The epoch under which the last entry was written.
-    pub epoch: Epoch,
-    /// The number of entries.
-    pub index: u64,
-    /// A random number that the writing primary drew when it began. It writes no index twice under one number.
-    pub run: u64,
-}
 
 /// The positions of a log, in the space of one position for each run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,37 +53,6 @@ impl History {
         }
         let end = self.ends.get(self.ends.partition_point(|end| end.index < index))?;
         Some(Position { index, ..*end })
-    }
-}
-
-/// Why a replica's data may not be what its log says. It ends with an import. The gravest sorts first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Doubt {
-    /// As primary it gave a response that a majority contradicted.
-    Outvoted,
-    /// Its response differed from the primary's, or an operator asked for a resync.
-    Diverged,
-    /// The service or the machine crashed at the wrong time: the data may have writes that the log lacks.
-    Uncertain,
-}
-
-/// What a replica has. The better source for the others sorts last.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum State {
-    /// No log. The service may have data all the same, so two blank replicas are not equal.
-    Blank,
-    /// Every write that it has confirmed, but no position.
-    Doubtful(Doubt),
-    /// Exactly the writes up to this position.
-    At(Position),
-}
-
-impl State {
-    pub(super) fn position(self) -> Option<Position> {
-        match self {
-            State::At(position) => Some(position),
-            State::Blank | State::Doubtful(_) => None,
-        }
     }
 }
 

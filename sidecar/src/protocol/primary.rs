@@ -6,13 +6,18 @@ use super::{
     confirmation::{Confirmation, Held, Peers},
     io::Step,
     local::{Local, Task},
-    peer::{Mark, Peer, Trial, Wanted},
+    peer::{Lag, Mark, Peer, Trial, Wanted},
 };
 use quorate::rules::{ids::Storage, time::Timestamp};
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 /// Maximum number of entries that are not confirmed. Further writes wait before they have any effect.
 const BACKLOG_MAX: u64 = 64;
+/// Longer than the pauses between the messages to a replica that is slow.
+const HEARD_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// The calls that a primary has not begun.
 pub(super) struct Queue<B> {
@@ -107,6 +112,20 @@ impl<B: Clone> Primary<B> {
 
     pub(super) fn has_calls(&self) -> bool {
         !self.reads.is_empty() || self.confirmation.holds_responses()
+    }
+
+    /// Whether a call waits in vain, because too few replicas respond.
+    pub(super) fn is_isolated(&self, now: Timestamp) -> bool {
+        let since = Timestamp(now.0.saturating_sub(HEARD_WITHIN));
+        let heard = self.peers.values().filter(|peer| peer.was_heard_since(since)).count();
+        self.confirmation.is_overdue(now) && heard + 1 < self.route.copies
+    }
+
+    /// `None` while the members are unknown.
+    pub(super) fn lags(&self) -> Option<Vec<(Storage, Lag)>> {
+        let members = self.confirmation.members.as_ref()?;
+        let others = self.peers.iter().filter(|(name, _)| !members.names.contains(*name));
+        Some(others.map(|(name, peer)| (name.clone(), peer.lag())).collect())
     }
 
     /// The index after which replicas need the log.

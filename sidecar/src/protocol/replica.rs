@@ -1,7 +1,8 @@
 //! The state machine of one repository on one node: checks each input against the fence, and passes it to the current role.
 
 use super::{
-    Call, CallId, Claim, Doubt, Effect, Entry, Input, Kind, Message, Output, Refusal, Round, Route, State, Stored,
+    Call, CallId, Claim, Doubt, Effect, Entry, Input, Kind, Lag, Message, Output, Refusal, Request, RequestKind, Round,
+    Route, State, Stored,
     backup::Backup,
     confirmation::Members,
     io::Step,
@@ -16,6 +17,8 @@ use std::{mem, time::Duration};
 const CALLS_MAX: usize = 16_384;
 /// The time after its last call at which a primary stops trying to reach its replicas and the database.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
+/// How long a primary lacks replicas before it tells a supervisor, and the pause before it does so again.
+const ISOLATED_FOR: Duration = Duration::from_secs(1);
 
 /// One repository on one node.
 pub struct Replica<B> {
@@ -23,6 +26,8 @@ pub struct Replica<B> {
     role: Role<B>,
     queue: Queue<B>,
     called_at: Timestamp,
+    /// While it is isolated: when it tells a supervisor.
+    complain_at: Option<Timestamp>,
 }
 
 enum Role<B> {
@@ -43,11 +48,11 @@ pub struct Suspended {
 }
 
 impl<B: Clone> Replica<B> {
-    /// `seed` must be random for each call. `suspended` is the result of [`Replica::suspend`], from this process and this era.
+    /// `seed` must be random for each call. `suspended` is the result of [`Replica::suspend`], from this process.
     #[must_use]
     pub fn open(name: Storage, stored: Stored, seed: u64, suspended: Option<Suspended>) -> Self {
         let (local, role) = (Local::open(name, stored, seed), Role::idle(suspended));
-        Self { local, role, queue: Queue::default(), called_at: Timestamp::default() }
+        Self { local, role, queue: Queue::default(), called_at: Timestamp::default(), complain_at: None }
     }
 
     /// What this replica has.
@@ -66,6 +71,22 @@ impl<B: Clone> Replica<B> {
             Role::Suspended(_) => true,
         };
         is_idle && !self.local.is_busy() && self.queue.len() == 0
+    }
+
+    /// Whether the machine can reboot without making it uncertain.
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
+        !self.local.is_busy() && !self.local.durable.is_unsynced
+    }
+
+    /// The replicas that this primary knows to be out of sync. `None`: it has no news of them.
+    #[must_use]
+    pub fn lags(&self) -> Option<Vec<(Storage, Lag)>> {
+        match &self.role {
+            Role::Primary(primary) => primary.lags(),
+            Role::Backup(_) => Some(Vec::new()),
+            Role::Takeover(_) | Role::Suspended(_) => None,
+        }
     }
 
     /// What to keep of an idle replica.
@@ -151,15 +172,14 @@ impl<B: Clone> Replica<B> {
             (Input::Reply(id, reply), Role::Primary(primary)) => {
                 primary.confirmation.reply(step, local, &primary.route, id, reply)
             }
-            (Input::NewEra, Role::Primary(primary)) => primary.confirmation.new_era(),
-            (Input::NewEra, Role::Suspended(_)) => self.role = Role::idle(None),
+            (Input::Comparison, Role::Primary(primary)) => primary.confirmation.comparison(),
             (
                 Input::Timer
                 | Input::Snapshot(..)
                 | Input::Seen(_)
                 | Input::Disconnected(_)
                 | Input::Reply(..)
-                | Input::NewEra,
+                | Input::Comparison,
                 _,
             ) => {}
         }
@@ -167,7 +187,7 @@ impl<B: Clone> Replica<B> {
 
     /// Whether this is the latest election. A later one than before ends the role.
     fn admits(&mut self, step: &mut Step<B>, claim: &Claim) -> bool {
-        if self.local.durable.fence.as_ref().is_none_or(|known| known.epoch < claim.epoch) {
+        if self.local.durable.fence.as_ref().is_none_or(|known| claim.is_after(known)) {
             self.local.fence(step, claim);
             self.change_role(step, Role::idle(None));
             let queued = mem::take(&mut self.queue).into_calls();
@@ -193,10 +213,10 @@ impl<B: Clone> Replica<B> {
         self.called_at = step.now;
         match &mut self.role {
             Role::Backup(_) => self.take_over(step, route),
-            Role::Takeover(takeover) if takeover.route.version >= route.version => {}
-            Role::Primary(primary) if primary.route.version >= route.version => {}
-            Role::Takeover(takeover) => takeover.route = route,
-            Role::Primary(primary) => primary.reroute(step.now, &self.local, route),
+            Role::Takeover(takeover) => takeover.route.updated(route).into_iter().for_each(|new| takeover.route = new),
+            Role::Primary(primary) => {
+                primary.route.updated(route).into_iter().for_each(|new| primary.reroute(step.now, &self.local, new))
+            }
             Role::Suspended(suspended) => {
                 let suspended = Some(suspended.clone());
                 self.role = Role::Primary(Box::new(Primary::new(step, &mut self.local, route, suspended)));
@@ -240,7 +260,7 @@ impl<B: Clone> Replica<B> {
 
     fn receive(&mut self, step: &mut Step<B>, from: Storage, Message { claim, kind }: Message<Vec<Entry<B>>>) {
         if !self.admits(step, &claim) {
-            let later = self.local.durable.fence.as_ref().filter(|known| known.epoch > claim.epoch);
+            let later = self.local.durable.fence.as_ref().filter(|known| known.is_after(&claim));
             return later.into_iter().for_each(|later| step.send(&from, later, Kind::Superseded));
         }
         let leads = self.leads(&claim);
@@ -278,17 +298,29 @@ impl<B: Clone> Replica<B> {
             (Role::Backup(backup), Some(claim)) => backup.advance(step, &mut self.local, &claim),
             _ => {}
         }
+        self.complain(step);
         let has_no_call = match &self.role {
             Role::Takeover(_) => true,
             Role::Primary(primary) => !primary.has_calls(),
             Role::Backup(_) | Role::Suspended(_) => false,
         };
         let gives_up = step.output.wake.is_some() && step.now.since(self.called_at) > GIVE_UP_AFTER;
-        if gives_up && has_no_call && self.queue.len() == 0 && !self.local.is_busy() && !self.local.durable.is_unsynced
-        {
+        if gives_up && has_no_call && self.queue.len() == 0 && self.is_at_rest() {
             self.role = Role::idle(self.suspend());
         }
         self.local.sync(step);
+    }
+
+    /// The supervisors may reach replicas that this primary does not.
+    fn complain(&mut self, step: &mut Step<B>) {
+        let route = match &self.role {
+            Role::Takeover(takeover) if takeover.is_isolated() && self.queue.len() > 0 => &takeover.route,
+            Role::Primary(primary) if primary.is_isolated(step.now) && primary.has_calls() => &primary.route,
+            _ => return self.complain_at = None,
+        };
+        if step.repeats(self.complain_at.get_or_insert(step.now.after(ISOLATED_FOR)), || ISOLATED_FOR) {
+            step.emit(Effect::Ask(Request { claim: route.claim.clone(), id: 0, kind: RequestKind::Isolated }));
+        }
     }
 }
 

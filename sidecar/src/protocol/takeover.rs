@@ -119,6 +119,10 @@ impl Takeover {
         }
     }
 
+    pub(super) fn is_isolated(&self) -> bool {
+        self.responses.len() + 1 < self.route.copies
+    }
+
     pub(super) fn disconnected(&mut self, replica: Storage) {
         self.disconnected.insert(replica);
     }

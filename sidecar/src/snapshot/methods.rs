@@ -4,7 +4,10 @@ use super::{
     Data, Snapshots,
     proto::{DigestRequest, ExportRequest, ImportRequest, RemoveRequest, snapshots_client::SnapshotsClient},
 };
-use crate::{payload::Body, service};
+use crate::{
+    payload::Body,
+    service::{self, Channel},
+};
 use bytes::Bytes;
 use futures_util::{
     Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _,
@@ -12,7 +15,6 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use http::{Request, Response};
-use http_body_util::BodyExt as _;
 use std::{
     io,
     pin::Pin,
@@ -20,12 +22,10 @@ use std::{
 };
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
-use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
+use tower::BoxError;
 
 /// Above the 16 MiB that the `.proto` allows.
 const MESSAGE_MAX: usize = 17 << 20;
-
-type Channel = BoxCloneSyncService<Request<tonic::body::Body>, Response<tonic::body::Body>, Status>;
 
 /// Calls the service's own methods.
 #[derive(Clone)]
@@ -42,10 +42,7 @@ impl Methods {
             + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let request = |request: Request<tonic::body::Body>| request.map(|body| Body::new(body.map_err(Into::into)));
-        let response = |response: Response<Body>| response.map(tonic::body::Body::new);
-        let service = service::boxed(service).map_request(request).map_response(response).map_err(Status::from_error);
-        Self(SnapshotsClient::new(BoxCloneSyncService::new(service)).max_decoding_message_size(MESSAGE_MAX))
+        Self(SnapshotsClient::new(service::channel(service::boxed(service))).max_decoding_message_size(MESSAGE_MAX))
     }
 }
 
@@ -70,6 +67,19 @@ fn failed(method: &'static str) -> impl Fn(Status) -> io::Error + Copy {
 }
 
 impl Snapshots for Methods {
+    /// An import without messages changes nothing.
+    fn check(&self) -> BoxFuture<'static, io::Result<()>> {
+        let mut client = self.0.clone();
+        Box::pin(async move {
+            match client.import(Messages(stream::empty().boxed())).await {
+                Err(status) if [Code::Unimplemented, Code::Unauthenticated].contains(&status.code()) => {
+                    Err(failed("Import")(status))
+                }
+                _ => Ok(()),
+            }
+        })
+    }
+
     fn export(&self, path: &str) -> Data {
         let (mut client, request) = (self.0.clone(), ExportRequest { path: path.to_owned() });
         let replies = async move { client.export(request).await.map(tonic::Response::into_inner) };

@@ -23,6 +23,10 @@ pub type Data = BoxStream<'static, io::Result<Bytes>>;
 
 /// How a service exports and imports one repository.
 pub trait Snapshots: Send + Sync + 'static {
+    /// Fails if no snapshot could work, as for a service without the methods.
+    fn check(&self) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
     /// The state must be fixed when the first chunk is returned: writes go on from then.
     fn export(&self, path: &str) -> Data;
     /// Replaces the repository's data in one step, and only if `data` is complete. Must not return while the service may still do that.

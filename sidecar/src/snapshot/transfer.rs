@@ -3,15 +3,16 @@
 //! The rows and the chunks of the export each end with a mark, so that a stream that breaks off is never imported.
 
 use crate::{
-    driver::Notice,
     engine::Shared,
+    findings::Kind,
     link::{self, Buffered},
+    mailbox::Notice,
     payload::{CHUNK, Payload},
     protocol::{Call, Claim, RequestId, SnapshotHeader},
     wire::{self, Hello, unless_stalled},
 };
 use futures_util::{TryStreamExt as _, stream};
-use quorate::rules::ids::Storage;
+use quorate::rules::{ids::Storage, sidecar::Condition};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     io::AsyncWriteExt as _,
@@ -41,8 +42,10 @@ pub(crate) async fn serve(
     else {
         return Ok(());
     };
-    let mut data = shared.snapshots.export(path);
-    let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await??;
+    let failed =
+        |error: &io::Error| shared.findings.set(path, &shared.name, Condition::Failing(format!("export: {error}")));
+    let mut data = shared.snapshots.export(path).inspect_err(failed);
+    let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await.map_err(io::Error::from).inspect_err(failed)??;
     drop(pause);
     wire::write(&mut stream, &header).await?;
     unless_stalled(stream.flush()).await?;
@@ -68,6 +71,7 @@ pub(crate) async fn serve(
         unless_stalled(stream.flush()).await?;
         next = unless_stalled(data.try_next()).await?;
     }
+    shared.findings.clear(path, &shared.name, Kind::Failing);
     wire::write_bytes(&mut stream, &[]).await?;
     unless_stalled(stream.shutdown()).await
 }
@@ -109,5 +113,10 @@ pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, fetched: 
         let chunk = unless_stalled(wire::read_bytes(&mut stream)).await?;
         Ok((!chunk.is_empty()).then(|| (chunk.into(), stream)))
     });
-    shared.snapshots.import(path, Box::pin(data)).await
+    let (of, name, mut bytes) = (Arc::clone(shared), path.to_owned(), 0);
+    let progress = move |chunk: &bytes::Bytes| {
+        bytes += chunk.len() as u64;
+        of.findings.set(&name, &of.name, Condition::Importing { bytes });
+    };
+    shared.snapshots.import(path, Box::pin(data.inspect_ok(progress))).await
 }

@@ -120,7 +120,7 @@ impl Store {
             let last = start.index.min(first + BATCH);
             let records: Vec<_> = (first..=last).map(|index| entry_key(head.log, index)).collect();
             for record in &records {
-                if let Some((logged, entry)) = self.get::<(u64, Entry<Payload>)>(record)? {
+                if let Some((logged, _, entry)) = self.get::<(u64, u64, Entry<Payload>)>(record)? {
                     batch.remove(&self.keys, age_key(b'a', logged, record));
                     batch.remove(&self.keys, &record[..]);
                     self.uncount(size(&entry));

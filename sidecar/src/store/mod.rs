@@ -5,7 +5,7 @@
 //! | `clock`, `format` | the time of the last sweep; the version of this table |
 //! | `d` path | [`Durable`], with the boot in which it was stored |
 //! | `h` path | [`Head`] |
-//! | `e` log, index | an entry, with the time at which it was logged |
+//! | `e` log, index | an entry, with the time at which it was logged and the size of all entries before it |
 //! | `r` log, request id | a response |
 //! | `a` time, log, index | an entry's path and size: all entries by age |
 //! | `x` time, log, request id | nothing: all responses by age |
@@ -25,6 +25,7 @@ pub(crate) use expiry::{Sweeper, Trim};
 use crate::{
     payload::{Payload, Spool},
     protocol::{Durable, Entry, History, Position, RequestId, Stored},
+    service::VERIFY,
     wire::{decode, encode},
 };
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
@@ -61,6 +62,16 @@ pub(crate) struct Head {
     pub(crate) log: u64,
     history: Option<History>,
     has_intent: bool,
+    /// The size of all entries that it has ever had.
+    bytes: u64,
+    /// The time of its first entry, or of its last verification.
+    pub(crate) verified: Option<Duration>,
+}
+
+impl Head {
+    pub(crate) fn index(&self) -> u64 {
+        self.history.as_ref().map_or(0, |history| history.head().index)
+    }
 }
 
 pub(crate) struct Store {
@@ -234,7 +245,11 @@ impl Store {
             self.insert_response(&mut batch, head.log, now, write.id, &write.response)?;
         }
         batch.insert(&self.keys, age_key(b'a', millis(now), &key), encode(&(path, size))?);
-        batch.insert(&self.keys, key, encode(&(millis(now), &entry))?);
+        batch.insert(&self.keys, key, encode(&(millis(now), head.bytes, &entry))?);
+        head.bytes += size;
+        if head.verified.is_none() || entry.write.as_ref().is_some_and(|write| write.request.method == VERIFY) {
+            head.verified = Some(now.0);
+        }
         head.history.iter_mut().for_each(|history| history.push(entry.position));
         head.has_intent = false;
         self.bytes.fetch_add(size, Ordering::Relaxed);
@@ -243,7 +258,7 @@ impl Store {
 
     /// Begins the log with this number, whose request table may be filled already.
     pub(crate) fn reset(&self, path: &str, head: &mut Head, log: u64, start: Option<Position>) -> io::Result<()> {
-        *head = Head { log, history: start.map(History::new), has_intent: false };
+        *head = Head { log, history: start.map(History::new), ..Head::default() };
         self.commit(self.database.batch(), path, head)?;
         self.sync()
     }
@@ -251,14 +266,21 @@ impl Store {
     pub(crate) fn entries(&self, log: u64, indexes: Range<u64>) -> io::Result<Vec<Entry<Payload>>> {
         let read = |index| {
             let key = entry_key(log, index);
-            let found: Option<(u64, _)> = self.get(&key)?;
-            let (_, mut entry) = found.ok_or_else(|| io::Error::other(format!("the log lacks its entry {index}")))?;
+            let found: Option<(u64, u64, _)> = self.get(&key)?;
+            let (.., mut entry) = found.ok_or_else(|| io::Error::other(format!("the log lacks its entry {index}")))?;
             payloads(&mut entry)
                 .enumerate()
                 .try_for_each(|(number, payload)| self.attach_body(&key, number, payload))?;
             Ok(entry)
         };
         indexes.map(read).collect()
+    }
+
+    /// The size of the entries after this index, as far as the log has them.
+    pub(crate) fn bytes_after(&self, head: &Head, index: u64) -> io::Result<u64> {
+        let next = index.max(head.history.as_ref().map_or(0, |history| history.start().index)) + 1;
+        let found: Option<(u64, u64, Entry<Payload>)> = self.get(&entry_key(head.log, next))?;
+        Ok(found.map_or(0, |(_, before, _)| head.bytes - before))
     }
 
     fn insert_response(

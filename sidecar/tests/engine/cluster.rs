@@ -11,10 +11,11 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use quorate::rules::{
     epoch::{Epoch, Era, FactsVersion, Generation},
-    ids::Storage,
+    ids::{RepositoryId, Storage},
+    sidecar::{Command, Order},
 };
 use quorate_sidecar::{
-    Body, Engine, Error, Methods, Network, Options, Order, Ports, Stream,
+    Body, Engine, Epochs, Error, Methods, Network, Options, Ports, Stream,
     proto::{
         snapshots_server::{Snapshots, SnapshotsServer},
         *,
@@ -199,6 +200,14 @@ impl Network for Pipes {
     }
 }
 
+struct NoEpochs;
+
+impl Epochs for NoEpochs {
+    fn store(&self, _: &Claim, _: Option<(Epoch, Generation)>) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
 pub fn request(method: &str, path: &str, body: Body) -> Request<Body> {
     Request::post(format!("/t.List/{method}")).header("quorate-path", path).body(body).unwrap()
 }
@@ -253,7 +262,7 @@ impl Cluster {
             name.clone(),
             directory.path(),
             self.options.clone(),
-            Ports { service, snapshots, network, supervisors },
+            Ports { service, snapshots, network, epochs: Arc::new(NoEpochs), supervisors },
         )
     }
 
@@ -286,7 +295,7 @@ impl Cluster {
     /// A repository is created when it is first named, with `g0` as its primary.
     pub fn row(&self, path: &str) -> Row {
         let epoch = Epoch::new(Era(1), 1).unwrap();
-        let claim = Claim { epoch, primary: Some(self.nodes[0].name.clone()), lifetime: epoch };
+        let claim = Claim { repository: RepositoryId(1), epoch, primary: Some(self.nodes[0].name.clone()) };
         self.rows
             .lock()
             .unwrap()
@@ -296,7 +305,13 @@ impl Cluster {
     }
 
     pub fn route(&self, path: &str) -> Route {
-        Route { claim: self.row(path).claim, version: (Era(1), FactsVersion(1)), hosts: self.hosts(), copies: 2 }
+        Route {
+            claim: self.row(path).claim,
+            version: (Era(1), FactsVersion(1)),
+            hosts: self.hosts(),
+            copies: 2,
+            demanded: None,
+        }
     }
 
     pub fn elect(&self, path: &str, to: &Storage) {
@@ -315,7 +330,7 @@ impl Cluster {
         match kind {
             _ if *self.is_database_down.lock().unwrap() => order(&primary, Order::Reply(id, Reply::Failed)),
             _ if claim != row.claim => order(&primary, Order::Fence(row.claim)),
-            RequestKind::Acknowledge(applied) => {
+            RequestKind::Acknowledge(applied, _) => {
                 let (in_sync, generation) = (&row.in_sync & &applied, row.generation + 1);
                 if in_sync.len() < 2 {
                     return order(&primary, Order::Reply(id, Reply::Failed));
@@ -331,6 +346,7 @@ impl Cluster {
             }
             RequestKind::HandOver(to) => self.elect(path, &to),
             RequestKind::Import { replica, replaces } => order(&replica, Order::Import(claim, replaces)),
+            RequestKind::Isolated => {}
             RequestKind::Lost => panic!("no test replaces a disk"),
         }
     }
@@ -341,7 +357,8 @@ impl Cluster {
             self.read(path).await;
             let (before, route) = (self.row(path), self.route(path));
             for name in &self.hosts() - &before.in_sync {
-                let has_caught_up = self.named(&name).unwrap().catch_up(path, route.clone()).await.is_ok();
+                let has_caught_up =
+                    self.named(&name).unwrap().command(path, Command::CatchUp(route.clone())).await.is_ok();
                 let mut rows = self.rows.lock().unwrap();
                 let now =
                     rows.get_mut(path).filter(|now| (now.generation, &now.claim) == (before.generation, &before.claim));

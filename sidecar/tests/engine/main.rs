@@ -8,8 +8,9 @@ use cluster::{Cluster, LIMIT, Node, request, text, until, upload};
 use futures_util::{future::join_all, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use quorate::rules::sidecar::Command;
 use quorate_sidecar::{
-    Body, Error, Order,
+    Body, Error,
     protocol::{Refusal, Retry},
 };
 use std::{sync::Arc, time::Duration};
@@ -151,7 +152,7 @@ async fn existing_data_is_copied_from_the_first_primary() {
 async fn an_export_that_breaks_off_is_not_imported() {
     let cluster = cluster().await;
     *cluster.nodes[0].service.export_breaks_after.lock().unwrap() = Some(2);
-    cluster.engine(2).order("a", Order::Resync);
+    cluster.engine(2).command("a", Command::Resync).await.unwrap();
     until("the import is tried again", async || cluster.read("a").await == "first" && imports(&cluster)[2] >= 2).await;
     assert_eq!(cluster.nodes[2].service.list("a"), ["first"]);
     *cluster.nodes[0].service.export_breaks_after.lock().unwrap() = None;
@@ -166,7 +167,7 @@ async fn a_failure_of_the_log_does_not_end_the_pause_of_an_export() {
     cluster.attempt(1, None, request("Append", "a", upload(1))).await.unwrap();
     let exports = *service.exports.lock().unwrap();
     service.holds_exports.send_replace(true);
-    cluster.engine(2).order("a", Order::Resync);
+    cluster.engine(2).command("a", Command::Resync).await.unwrap();
     let (primary, read) = (cluster.engine(0), || request("Get", "a", Body::default()));
     let mut waiting = Box::pin(async { while primary.read("a", cluster.route("a"), read()).await.is_ok() {} });
     tokio::select! {
@@ -181,7 +182,7 @@ async fn a_failure_of_the_log_does_not_end_the_pause_of_an_export() {
     std::fs::rename(away, spool).unwrap();
     let write = cluster.attempt(2, None, request("Append", "a", text("later")));
     let early = timeout(Duration::from_secs(2), write).await;
-    assert!(early.is_err() && service.list("a").len() == 2, "{early:?}");
+    assert!(!matches!(early, Ok(Ok(_))) && service.list("a").len() == 2, "{early:?}");
     service.holds_exports.send_replace(false);
     cluster.settle("a").await;
 }
@@ -245,11 +246,11 @@ async fn different_responses_cost_a_snapshot_unless_their_method_is_volatile() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_verification_repairs_the_replica_whose_rows_were_deleted() {
     let cluster = cluster().await;
-    cluster.engine(0).verify("a", cluster.route("a")).await.unwrap();
+    cluster.engine(0).command("a", Command::Verify(cluster.route("a"))).await.unwrap();
     cluster.settle("a").await;
     assert_eq!(imports(&cluster), [0; 3]);
     cluster.nodes[2].service.lists.lock().unwrap().clear();
-    cluster.engine(0).verify("a", cluster.route("a")).await.unwrap();
+    cluster.engine(0).command("a", Command::Verify(cluster.route("a"))).await.unwrap();
     cluster.settle("a").await;
     assert_eq!((cluster.nodes[2].service.list("a"), imports(&cluster)), (vec!["first".to_owned()], [0, 0, 1]));
 }
@@ -258,7 +259,7 @@ async fn a_verification_repairs_the_replica_whose_rows_were_deleted() {
 async fn a_primary_whose_rows_were_deleted_is_outvoted() {
     let cluster = cluster().await;
     cluster.nodes[0].service.lists.lock().unwrap().clear();
-    let outvoted = cluster.engine(0).verify("a", cluster.route("a")).await;
+    let outvoted = cluster.engine(0).command("a", Command::Verify(cluster.route("a"))).await;
     assert!(matches!(outvoted, Err(Error::Refused(Refusal::Interrupted))), "{outvoted:?}");
     cluster.settle("a").await;
     assert_eq!(cluster.nodes[0].service.list("a"), ["first"]);
@@ -267,17 +268,21 @@ async fn a_primary_whose_rows_were_deleted_is_outvoted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_verification_without_a_digest_names_the_missing_method() {
     let cluster = cluster().await;
-    let error = cluster.engine(0).verify("without digest", cluster.route("without digest")).await.unwrap_err();
+    let error = cluster
+        .engine(0)
+        .command("without digest", Command::Verify(cluster.route("without digest")))
+        .await
+        .unwrap_err();
     assert!(error.to_string().ends_with("the service has no method quorate.snapshot.v1.Snapshots/Digest"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_deletes_the_data_of_a_replica_and_never_that_of_the_primary() {
     let cluster = cluster().await;
-    let refused = cluster.engine(0).remove("a", cluster.route("a").claim).await;
+    let refused = cluster.engine(0).command("a", Command::Remove(cluster.route("a").claim)).await;
     assert!(matches!(refused, Err(Error::Refused(Refusal::Fenced(_)))), "{refused:?}");
     until_idle(&cluster).await;
-    cluster.engine(2).remove("a", cluster.route("a").claim).await.unwrap();
+    cluster.engine(2).command("a", Command::Remove(cluster.route("a").claim)).await.unwrap();
     assert_eq!(cluster.nodes.each_ref().map(|node| node.service.list("a").len()), [1, 1, 0]);
     cluster.settle("a").await;
     assert_eq!(imports(&cluster), [0, 0, 1]);
@@ -307,17 +312,14 @@ async fn a_silent_stream_ends_with_its_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_repository_has_no_task_and_needs_the_database_only_in_a_new_era() {
+async fn an_idle_repository_has_no_task_and_needs_no_database() {
     let cluster = cluster().await;
     until_idle(&cluster).await;
     *cluster.is_database_down.lock().unwrap() = true;
     assert_eq!(cluster.append("a", "second").await, "2");
     until_idle(&cluster).await;
-    let generation = cluster.row("a").generation;
-    cluster.engine(0).new_era().await;
-    *cluster.is_database_down.lock().unwrap() = false;
-    cluster.read("a").await;
-    assert!(cluster.row("a").generation > generation);
+    cluster.engine(0).before_comparison().await;
+    assert_eq!(cluster.append("a", "third").await, "3");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use crate::{
     service::{Body, Method},
     world::{ROUTER, World, ms},
 };
-use quorate::rules::{epoch::Epoch, time::Timestamp};
+use quorate::rules::{epoch::Epoch, ids::RepositoryId, time::Timestamp};
 use quorate_sidecar::protocol::{Call, Refusal, RequestId, Retry, Write};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,7 +31,7 @@ pub enum Ending {
 
 struct Running {
     wish: Wish,
-    lifetime: Epoch,
+    repository: RepositoryId,
     /// A router never goes back to an earlier one.
     epoch: Epoch,
     began: Timestamp,
@@ -63,12 +63,12 @@ impl World {
         let (call, routes) = (self.number(), self.database.routes.len());
         let back = if self.chance(self.clients.outdated) { self.random.usize(..routes.min(4)) } else { 0 };
         let claim = &self.database.routes[routes - 1 - back].claim;
-        let (lifetime, epoch, deadline) = (claim.lifetime, claim.epoch, self.now.after(deadline));
+        let (repository, epoch, deadline) = (claim.repository, claim.epoch, self.now.after(deadline));
         self.log(("call", call), wish);
-        self.records.began(call, lifetime);
+        self.records.began(call, repository);
         self.clients
             .running
-            .insert(call, Running { wish, lifetime, epoch, began: self.now, deadline, attempts: 0, crashes: None });
+            .insert(call, Running { wish, repository, epoch, began: self.now, deadline, attempts: 0, crashes: None });
         self.attempt(call);
         call
     }
@@ -77,7 +77,7 @@ impl World {
         let (is_impatient, soon) = (self.chance(self.clients.impatient), self.up_to(ms(100)));
         let is_outdated = self.chance(self.clients.outdated);
         let running = self.clients.running.get_mut(&call).unwrap();
-        let known = self.database.routes.iter().filter(|route| route.claim.lifetime == running.lifetime);
+        let known = self.database.routes.iter().filter(|route| route.claim.repository == running.repository);
         let mut known = known.filter(|route| route.claim.epoch >= running.epoch);
         let route = if is_outdated {
             known.next()

@@ -6,7 +6,7 @@ use crate::{
 };
 use quorate::rules::{
     epoch::{Epoch, Era, FactsVersion, Generation},
-    ids::Storage,
+    ids::{RepositoryId, Storage},
     quorum::{ReplicaSet, WriteQuorum},
     time::Timestamp,
 };
@@ -87,6 +87,7 @@ impl World {
             version: (Era(self.database.restores), FactsVersion(self.database.commits)),
             hosts: self.named(self.database.rows.hosts.iter().copied()),
             copies: self.copies(),
+            demanded: None,
         }
     }
 
@@ -111,7 +112,8 @@ impl World {
     /// The first `members` nodes count as up to date.
     pub fn create(&mut self, primary: usize, members: usize) {
         let epoch = self.next_epoch();
-        let claim = Some(Claim { epoch, primary: Some(self.names[primary].clone()), lifetime: epoch });
+        let repository = RepositoryId(epoch.to_i64());
+        let claim = Some(Claim { repository, epoch, primary: Some(self.names[primary].clone()) });
         self.database.rows = Rows {
             claim,
             generation: 0,
@@ -119,7 +121,7 @@ impl World {
             replicas: (0..members).map(|node| (node, 0)).collect(),
         };
         self.database.backups.clear();
-        self.records.begin_lifetime(epoch);
+        self.records.begin_lifetime(repository);
         self.committed();
     }
 
@@ -152,11 +154,11 @@ impl World {
         self.call(node, Call::Remove(self.claim()), deleted, ms(3_000));
     }
 
-    /// Also stands for a rename, after which the old path is free, too. A new repository takes the path.
+    /// A new repository takes the path.
     pub fn remove(&mut self) {
         let in_sync: Vec<usize> = self.database.rows.in_sync().collect();
         self.database.removing = Some(in_sync[self.random.usize(..in_sync.len())]);
-        self.database.rows.claim = Some(Claim { epoch: self.next_epoch(), primary: None, ..self.claim() });
+        self.database.rows.claim = Some(Claim { primary: None, ..self.claim() });
         self.committed();
     }
 
@@ -180,10 +182,10 @@ impl World {
     }
 
     fn compare_with_nodes(&mut self, reports: &BTreeMap<usize, Durable>) {
-        let (restores, lifetime) = (self.database.restores, self.claim().lifetime);
+        let (restores, created) = (self.database.restores, self.claim().repository);
         for node in (0..self.names.len()).filter(|node| !reports.contains_key(node)) {
             let report = move |world: &mut World| {
-                world.handle(node, Input::NewEra);
+                world.handle(node, Input::Comparison);
                 let durable = world.nodes[node].disk.durable.clone();
                 world.send(node, SUPERVISOR, move |world| {
                     if let Some(reports) =
@@ -199,8 +201,11 @@ impl World {
             return;
         }
         let rows = &mut self.database.rows;
-        let latest =
-            reports.values().filter_map(|durable| durable.recorded).max().filter(|(epoch, _)| *epoch >= lifetime);
+        let latest = reports
+            .values()
+            .filter_map(|durable| durable.recorded)
+            .max()
+            .filter(|(epoch, _)| epoch.to_i64() >= created.0);
         if let Some((_, Generation(generation))) = latest.filter(|(_, generation)| generation.0 > rows.generation) {
             rows.generation = generation;
             let holders = reports.iter().filter(|(_, durable)| durable.recorded == latest);
@@ -271,14 +276,20 @@ impl World {
         let reply = move |world: &mut World, reply| {
             world.post(SUPERVISOR, node, move |world| world.deliver(node, Input::Reply(id, reply)))
         };
-        if !self.is_deciding() || !self.is_in_sync(node) && claim == self.claim() {
+        // A database that is restored within its era takes writes before the nodes have reported.
+        let is_early = self.database.reports.is_some()
+            && self.database.restores % 2 == 0
+            && self.now >= self.database.down_until
+            && claim.epoch.number() == self.database.epochs
+            && matches!(kind, RequestKind::Acknowledge(..));
+        if !(self.is_deciding() || is_early) || !self.is_in_sync(node) && claim == self.claim() {
             return reply(self, Reply::Failed);
         } else if claim != self.claim() {
             let current = self.claim();
             return self.post(SUPERVISOR, node, move |world| world.deliver(node, Input::Fence(current)));
         }
         match kind {
-            RequestKind::Acknowledge(applied) => {
+            RequestKind::Acknowledge(applied, _) => {
                 let rows = self.database.rows.in_sync();
                 let (stay, copies): (Vec<usize>, _) =
                     (rows.filter(|node| applied.contains(&self.names[*node])).collect(), self.copies());
@@ -305,6 +316,13 @@ impl World {
             RequestKind::HandOver(to) => {
                 self.records.count("requests to hand over");
                 self.elect(self.index(&to));
+            }
+            RequestKind::Isolated => {
+                self.records.count("isolated primaries");
+                let other = self.random.usize(..self.names.len());
+                if other != node && self.chance(300) {
+                    self.elect(other);
+                }
             }
             RequestKind::Import { replica, replaces } => {
                 let replica = self.index(&replica);

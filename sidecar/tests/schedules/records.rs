@@ -4,7 +4,7 @@
 //! before its call began, and a write's own value ends its list.
 
 use crate::{client::Attempt, service::Values, world::World};
-use quorate::rules::epoch::Epoch;
+use quorate::rules::ids::RepositoryId;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub type Counts = BTreeMap<&'static str, u64>;
@@ -20,7 +20,7 @@ struct Lifetime {
 }
 
 struct Began {
-    lifetime: Epoch,
+    lifetime: RepositoryId,
     shown: usize,
     was_removed: bool,
 }
@@ -28,7 +28,7 @@ struct Began {
 #[derive(Default)]
 pub struct Records {
     pub counts: Counts,
-    lifetimes: BTreeMap<Epoch, Lifetime>,
+    lifetimes: BTreeMap<RepositoryId, Lifetime>,
     calls: BTreeMap<u64, Began>,
     executed: BTreeSet<u64>,
     without_effect: BTreeSet<u64>,
@@ -43,8 +43,8 @@ impl Records {
         self.counts.get(what).copied().unwrap_or(0)
     }
 
-    pub fn begin_lifetime(&mut self, epoch: Epoch) {
-        self.lifetimes.insert(epoch, Lifetime::default());
+    pub fn begin_lifetime(&mut self, repository: RepositoryId) {
+        self.lifetimes.insert(repository, Lifetime::default());
     }
 
     pub fn existing(&mut self, values: Values) {
@@ -59,7 +59,7 @@ impl Records {
         &self.lifetimes.last_key_value().unwrap().1.shown
     }
 
-    pub fn began(&mut self, call: u64, lifetime: Epoch) {
+    pub fn began(&mut self, call: u64, lifetime: RepositoryId) {
         let Lifetime { shown, is_removed, .. } = &self.lifetimes[&lifetime];
         self.calls.insert(call, Began { lifetime, shown: shown.len(), was_removed: *is_removed });
     }

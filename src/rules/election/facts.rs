@@ -7,7 +7,7 @@ use crate::rules::{
     time::DatabaseTime,
 };
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 /// The facts for one decision, read by one statement as one snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +45,15 @@ pub struct ElectionFacts {
 }
 
 impl ElectionFacts {
+    /// The replicas that have all writes, and are not marked for deletion.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn up_to_date(&self) -> BTreeSet<Storage> {
+        let current =
+            self.replicas.iter().filter(|replica| !replica.marked && Some(replica.generation) == self.generation);
+        current.map(|replica| replica.storage.clone()).collect()
+    }
+
     /// Returns the result of a lookup if `storage` is the primary.
     #[must_use]
     pub fn led_by(&self, storage: Storage, epoch: Option<Epoch>) -> Primary {

@@ -69,6 +69,12 @@ impl Epoch {
     pub fn to_i64(self) -> i64 {
         self.0
     }
+    /// The lowest epoch after this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next(self) -> Option<Self> {
+        Self::from_i64(self.0.checked_add(1)?).ok()
+    }
     /// Returns the era.
     #[must_use]
     pub fn era(self) -> Era {

@@ -9,6 +9,9 @@ pub enum CopyRefusal {
     /// The replica is the primary's, from which others are copied.
     #[error("{0} is the primary, which is never a copy of another node")]
     IsPrimary(Storage),
+    /// The replica is a sidecar's.
+    #[error("{0} is a sidecar, which only its primary can bring up to date: run `quorate repo resync` instead")]
+    IsSidecar(Storage),
     /// The repository does not have this generation, so the copy cannot have it either.
     #[error("generation {} is not allowed: the repository has only reached {}", .copied.0, .latest.0)]
     NoSuchGeneration {

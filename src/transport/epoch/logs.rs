@@ -10,6 +10,7 @@ use crate::rules::{
     },
     health::evidence::{Evidence, Hard, LocalFault},
     ids::{EpochLogId, NodeId},
+    sidecar::is_sidecar,
 };
 use crate::transport::HealthProbe;
 use std::{
@@ -117,6 +118,10 @@ impl EpochLogs {
     /// The recorded log of a node.
     pub(crate) fn of(&self, node: &NodeId) -> Option<EpochLog> {
         self.recorded.borrow().get(node).cloned()
+    }
+
+    pub(crate) fn is_of_sidecar(&self, node: &NodeId) -> bool {
+        self.recorded.borrow().get(node).is_some_and(|log| log.id.as_ref().is_some_and(is_sidecar))
     }
 
     /// Compares a serving node's log with the one recorded before the probe. The first log of a node must be recorded

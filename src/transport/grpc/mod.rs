@@ -27,6 +27,7 @@ mod classify;
 mod codec;
 mod connection;
 mod connector;
+mod control;
 mod credentials;
 mod fence;
 #[cfg(feature = "backchannel")]
@@ -69,13 +70,17 @@ use super::{
 use crate::{
     config::Secret,
     fencing,
-    rules::{election::Primary, epoch::Generation},
+    rules::{
+        election::Primary,
+        epoch::Generation,
+        sidecar::{FromSidecar, ToSidecar},
+    },
 };
 use advertised::AdvertisedByAddress;
 use auth::{Signer, WallClock};
 use connection::{Route, Shared};
 use connector::{Connector, Pin};
-use futures_util::future::BoxFuture;
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use handshake::Handshake;
 use health::GrpcProbe;
 use round_robin::RoundRobin;
@@ -189,7 +194,8 @@ impl GrpcTransport {
     }
 
     /// A lazy connection to one node.
-    pub(crate) fn connection(&self, address: &NodeAddress, token: Option<&Secret>) -> Result<Connection, DialError> {
+    #[doc(hidden)]
+    pub fn connection(&self, address: &NodeAddress, token: Option<&Secret>) -> Result<Connection, DialError> {
         Ok(self.dialer(address, token)?.kept())
     }
 
@@ -335,6 +341,14 @@ impl Transport for GrpcTransport {
     fn announce<'a>(&'a self, connection: &'a NodeChannel, primary: &'a Primary) -> BoxFuture<'a, ()> {
         let node = (primary.storage.clone(), connection.get_ref().clone());
         Box::pin(async move { drop(fencing::announce(primary, [node], fencing::AnnounceOptions::default()).await) })
+    }
+
+    fn control(
+        &self,
+        connection: &NodeChannel,
+        messages: BoxStream<'static, ToSidecar>,
+    ) -> BoxStream<'static, Result<FromSidecar, String>> {
+        control::open(connection.get_ref().clone().surviving(), messages)
     }
 }
 

@@ -8,3 +8,4 @@ pub(super) mod outdated;
 pub(super) mod remove;
 pub(super) mod remove_replica;
 pub(super) mod rename;
+pub(super) mod resync;

@@ -1,0 +1,150 @@
+//! Where a call to sidecars goes. They check a route themselves, so an outdated one does no harm: the router keeps the last one of each
+//! repository, and uses it for as long as the database is down.
+
+use super::{
+    call::{Call, Failed},
+    metadata::encoded,
+    service::Calls,
+};
+use futures_util::FutureExt as _;
+use http::HeaderValue;
+use quorate::{
+    Error,
+    fencing::FenceRefusal,
+    rules::{
+        cache::lookup::Freshness,
+        election::{Primary, Target},
+        ids::NodeId,
+        sidecar::Route,
+    },
+};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::timeout;
+use tonic::Status;
+
+/// How long a call waits for the database if there is a last route.
+const PATIENCE: Duration = Duration::from_millis(50);
+/// The number of routes that are kept even if `feed.entries` is lower.
+const KEPT_MIN: usize = 100_000;
+
+/// A route, with what a call needs of it.
+pub(super) struct SidecarRoute {
+    pub(super) primary: Arc<Primary>,
+    route: Route,
+    pub(super) header: HeaderValue,
+}
+
+impl SidecarRoute {
+    fn new(primary: Arc<Primary>, route: Route) -> Arc<Self> {
+        let header = encoded(&serde_json::to_string(&route).unwrap_or_default());
+        Arc::new(Self { primary, route, header })
+    }
+
+    pub(super) fn node(&self) -> NodeId {
+        NodeId::new(self.primary.virtual_storage.clone(), self.primary.storage.clone())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Routes(Mutex<HashMap<Target, Arc<SidecarRoute>>>);
+
+impl Routes {
+    fn all(&self) -> MutexGuard<'_, HashMap<Target, Arc<SidecarRoute>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all().is_empty()
+    }
+
+    fn keep(&self, target: &Target, primary: Arc<Primary>, route: Route, limit: usize) -> Arc<SidecarRoute> {
+        let mut all = self.all();
+        let is_later =
+            |last: &Route| last.claim.repository == route.claim.repository && last.claim.is_after(&route.claim);
+        if let Some(last) = all.get(target).filter(|last| last.route == route || is_later(&last.route)) {
+            return Arc::clone(last);
+        }
+        if all.len() >= limit.max(KEPT_MIN) {
+            let mut count = 0_u8;
+            all.retain(|_, _| {
+                count = count.wrapping_add(1);
+                !count.is_multiple_of(8)
+            });
+        }
+        let new = SidecarRoute::new(primary, route);
+        all.insert(target.clone(), Arc::clone(&new));
+        new
+    }
+
+    /// Takes the later primary that a refusal names, which this router may not hear of from the database.
+    pub(super) fn follow(&self, target: &Target, refused: &SidecarRoute, status: &Status) {
+        if let Some(FenceRefusal::StaleEpoch { current, primary: storage, .. }) = FenceRefusal::from_status(status) {
+            let mut route = refused.route.clone();
+            (route.claim.epoch, route.claim.primary) = (current, Some(storage.clone()));
+            let primary = Primary { storage, epoch: Some(current), ..Primary::clone(&refused.primary) };
+            self.keep(target, Arc::new(primary), route, usize::MAX);
+        }
+    }
+}
+
+/// Whether a lookup has failed for lack of the database, not because of what that says.
+fn is_outage(error: &Error) -> bool {
+    matches!(error, Error::StoreUnavailable(_) | Error::Timeout(_) | Error::Busy | Error::Stopped)
+}
+
+impl Calls {
+    /// `None`: the repository's primary is no sidecar.
+    pub(super) async fn sidecar_route(
+        self: &Arc<Self>,
+        call: &Call,
+        creates: bool,
+    ) -> Result<Option<Arc<SidecarRoute>>, Failed> {
+        if !matches!(&call.target, Target::Path(of, _) if self.supervisor.has_sidecars(of)) {
+            return Ok(None);
+        }
+        if let Some(stale) = self.supervisor.stale_database() {
+            return Err(Failed::of(&Error::DatabaseBehind(stale), &call.path));
+        }
+        let last = self.routes.all().get(&call.target).cloned().filter(|last| !self.nodes.is_down(&last.node()));
+        if last.is_some() && self.supervisor.database_error().is_some() {
+            return Ok(last);
+        }
+        let mut current = Box::pin(Arc::clone(self).current_route(call.target.clone(), creates));
+        let found = match ((&mut current).now_or_never(), &last) {
+            (Some(found), _) => found,
+            (None, None) => current.await,
+            // A task, so that a slow database is heard in the end.
+            (None, Some(_)) => match timeout(PATIENCE, tokio::spawn(current)).await {
+                Ok(Ok(found)) => found,
+                Ok(Err(_)) | Err(_) => return Ok(last),
+            },
+        };
+        match found {
+            Ok(found) => Ok(found),
+            Err(error) if is_outage(&error) && last.is_some() => Ok(last),
+            Err(error) => Err(self.without_fit_primary(call, &error).await),
+        }
+    }
+
+    async fn current_route(self: Arc<Self>, target: Target, creates: bool) -> Result<Option<Arc<SidecarRoute>>, Error> {
+        let supervisor = &self.supervisor;
+        let mut found = supervisor.lookup(&target, Freshness::Cached).await;
+        if matches!(found, Err(Error::RepositoryNotFound)) {
+            self.routes.all().remove(&target);
+            if creates {
+                self.create(&target).await?;
+                found = supervisor.lookup(&target, Freshness::Cached).await;
+            }
+        }
+        let primary = found?.primary;
+        if !supervisor.is_sidecar(&NodeId::new(primary.virtual_storage.clone(), primary.storage.clone())) {
+            return Ok(None);
+        }
+        let route = supervisor.sidecar_route(&primary, self.options.copies.into()).await?;
+        Ok(Some(self.routes.keep(&target, primary, route, supervisor.config().feed.entries as usize)))
+    }
+}

@@ -1,0 +1,182 @@
+//! `quorate sidecar`
+
+use crate::{
+    cli::{Cli, Exit, Trouble},
+    sidecar::{self, Plan},
+};
+use quorate::{
+    config::{Secret, read_file},
+    rules::ids::Storage,
+    transport::{NodeAddress, TlsIdentity},
+};
+use quorate_sidecar::{CommandLines, Settings};
+use std::{
+    ffi::OsString,
+    net::SocketAddr,
+    num::NonZeroU64,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// Run beside a gRPC service, and replicate it. SIGTERM hands its work over
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example: quorate sidecar --name g1 --listen 10.0.0.1:2305 --node-token-file /etc/quorate/token \
+                  --data /var/lib/notes/quorate --service unix:///run/notes.sock -- ./notes-server"
+)]
+pub(super) struct Sidecar {
+    /// The node's storage name in the supervisors' configuration
+    #[arg(long)]
+    name: Storage,
+    /// Where supervisors, routers and other sidecars connect. Beyond loopback it needs a token or mutual TLS
+    #[arg(long, value_name = "IP:PORT")]
+    listen: SocketAddr,
+    /// Directory for the log. Keep it with the service's data: lose or restore both, or neither
+    #[arg(long, value_name = "DIRECTORY")]
+    data: PathBuf,
+    /// Where the service listens: unix:///PATH or tcp://HOST:PORT. Nothing else may reach it
+    #[arg(long, value_name = "ADDRESS")]
+    service: NodeAddress,
+    /// File with the `token` that supervisors have for this node. All sidecars need the same
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    node_token_file: Option<PathBuf>,
+    /// PEM file with the node's certificate, which it also shows to other sidecars
+    #[arg(long, value_name = "FILE", requires = "tls_key", help_heading = "Security")]
+    tls_certificate: Option<PathBuf>,
+    /// PEM file with its key
+    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Security")]
+    tls_key: Option<PathBuf>,
+    /// PEM file with the CAs of supervisors and sidecars. Every caller then needs a certificate (mutual TLS)
+    #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Security")]
+    tls_ca: Option<PathBuf>,
+    /// File with the `authorization` for snapshot methods, and for writes on replicas instead of the client's
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    authorization_file: Option<PathBuf>,
+    #[command(flatten)]
+    snapshots: SnapshotCommands,
+    /// A method whose responses may differ between replicas, as /package.Service/Method
+    #[arg(long, value_name = "METHOD", value_parser = method, help_heading = "Tuning")]
+    volatile: Vec<String>,
+    /// How long the log is kept. A replica that is down for longer needs snapshots
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = time, help_heading = "Tuning")]
+    log_age: Duration,
+    /// The size of the log, beyond which its oldest entries go
+    #[arg(long, value_name = "MIB", default_value = "4096", value_parser = mebibytes, help_heading = "Tuning")]
+    log_size: NonZeroU64,
+    /// The largest request of a write, and its largest response
+    #[arg(long, value_name = "MIB", default_value = "1024", value_parser = mebibytes, help_heading = "Tuning")]
+    write_size: NonZeroU64,
+    /// A write that takes the service longer counts as its crash
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = time, help_heading = "Tuning")]
+    write_timeout: Duration,
+    /// The longest pause within the request stream of a write
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = time, help_heading = "Tuning")]
+    upload_timeout: Duration,
+    /// An import that takes longer is given up
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = time, help_heading = "Tuning")]
+    import_timeout: Duration,
+    /// The rate per second of all snapshots that this node sends
+    #[arg(long, value_name = "MIB", default_value = "100", value_parser = mebibytes, help_heading = "Tuning")]
+    snapshot_rate: NonZeroU64,
+    /// How often repositories in use are verified, which pauses their writes. 0s: never
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = humantime::parse_duration, help_heading = "Tuning")]
+    verify_every: Duration,
+    /// Write log lines as JSON
+    #[arg(long)]
+    json_log: bool,
+    /// The service, if the sidecar is to start it. They end together
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+/// Each is split into words as by a shell, which is not involved.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Snapshots by commands, which find the repository in $QUORATE_PATH")]
+pub(crate) struct SnapshotCommands {
+    /// Writes the repository to its standard output
+    #[arg(long, value_name = "COMMAND", requires_all = ["import", "remove"], value_parser = command_line)]
+    export: Option<String>,
+    /// Replaces the repository by its standard input, in one step
+    #[arg(long, value_name = "COMMAND", requires = "export", value_parser = command_line)]
+    import: Option<String>,
+    /// Deletes the repository, if it exists
+    #[arg(long, value_name = "COMMAND", requires = "export", value_parser = command_line)]
+    remove: Option<String>,
+    /// Writes anything that is equal exactly if the data is
+    #[arg(long, value_name = "COMMAND", requires = "export", value_parser = command_line)]
+    digest: Option<String>,
+}
+
+impl SnapshotCommands {
+    /// As they were given.
+    pub(crate) fn arguments(self) -> Vec<String> {
+        let all = [("export", self.export), ("import", self.import), ("remove", self.remove), ("digest", self.digest)];
+        all.into_iter().filter_map(|(flag, line)| Some(format!("--{flag}={}", line?))).collect()
+    }
+
+    fn lines(self) -> Option<CommandLines> {
+        let words =
+            |line: Option<String>| line.iter().flat_map(|line| shlex::Shlex::new(line)).map(Into::into).collect();
+        let Self { export, import, remove, digest } = self;
+        export.is_some().then(|| CommandLines {
+            export: words(export),
+            import: words(import),
+            remove: words(remove),
+            digest: words(digest),
+        })
+    }
+}
+
+fn command_line(text: &str) -> Result<String, &'static str> {
+    let words = shlex::split(text).filter(|words| !words.is_empty());
+    words.map(|_| text.to_owned()).ok_or("it must be a program with its arguments, and all quotes must be closed")
+}
+
+fn method(text: &str) -> Result<String, &'static str> {
+    let is_method = text.strip_prefix('/').is_some_and(|rest| rest.contains('/') && !rest.contains('*'));
+    is_method.then(|| text.to_owned()).ok_or("it must be /package.Service/Method")
+}
+
+fn time(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
+    humantime::parse_duration(text).ok().filter(|time| allowed.contains(time)).ok_or("it must be 1s to 365d")
+}
+
+fn mebibytes(text: &str) -> Result<NonZeroU64, &'static str> {
+    let bytes = text.parse::<u32>().ok().and_then(|mebibytes| NonZeroU64::new(u64::from(mebibytes) << 20));
+    bytes.ok_or("it must be a whole number of MiB, at least 1")
+}
+
+/// The one line of a file, which no error shows.
+fn secret(flag: &str, file: &Path) -> Result<String, Trouble> {
+    let wrong = |why: &dyn std::fmt::Display| Trouble::new(Exit::Usage, format!("--{flag} {}: {why}", file.display()));
+    let text = String::from_utf8(read_file(file).map_err(|error| wrong(&error))?).unwrap_or_default();
+    let line = Some(text.trim()).filter(|line| !line.is_empty() && !line.contains(char::is_control));
+    line.map(str::to_owned).ok_or_else(|| wrong(&"it must have one line of text"))
+}
+
+impl Sidecar {
+    pub(super) fn run(self, _: &Cli) -> Result<Exit, Trouble> {
+        if !self.listen.ip().is_loopback() && self.node_token_file.is_none() && self.tls_ca.is_none() {
+            let why = "is not allowed without authentication: add --node-token-file or --tls-ca, or use 127.0.0.1";
+            return Err(Trouble::new(Exit::Usage, format!("--listen {} {why}", self.listen)));
+        }
+        let mut settings = Settings::new(self.name, self.data);
+        settings.token =
+            self.node_token_file.map(|file| secret("node-token-file", &file).map(Secret::new)).transpose()?;
+        settings.dial.tls_ca = self.tls_ca;
+        settings.dial.tls_identity =
+            self.tls_certificate.zip(self.tls_key).map(|(certificate, key)| TlsIdentity { certificate, key });
+        settings.upload_timeout = self.upload_timeout;
+        let options = &mut settings.options;
+        let authorization = self.authorization_file.map(|file| secret("authorization-file", &file)).transpose()?;
+        options.replica_authorization = authorization.and_then(|line| line.try_into().ok());
+        options.volatile_methods = self.volatile.into_iter().collect();
+        (options.log_age_max, options.log_bytes_max) = (self.log_age, self.log_size.get());
+        (options.write_bytes_max, options.write_timeout) = (self.write_size.get(), self.write_timeout);
+        (options.import_timeout, options.snapshot_bytes_per_second) = (self.import_timeout, self.snapshot_rate);
+        options.verify_interval = Some(self.verify_every).filter(|interval| !interval.is_zero());
+        let Self { listen, service, snapshots, command, json_log, .. } = self;
+        sidecar::run(Plan { settings, listen, service, snapshots: snapshots.lines(), command, json_log })
+    }
+}

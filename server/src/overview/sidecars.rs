@@ -1,0 +1,107 @@
+//! What sidecars report, as sentences.
+
+use super::status::{LISTED_MAX, problem};
+use crate::{
+    model::{Level, Problem},
+    observer::Facts,
+    words::{count, duration, millis, quoted, size},
+};
+use quorate::rules::{
+    ids::NodeId,
+    sidecar::{Condition, Finding, Report},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// The last report of each sidecar, or why there is none.
+pub(crate) type Reports = BTreeMap<NodeId, Result<Report, String>>;
+
+/// How long replicas may take to outvote their primary.
+const VOTE_MAX: Duration = Duration::from_secs(60);
+/// Lag that lasts longer is worth a warning.
+const LAG_MAX: Duration = Duration::from_secs(60);
+
+/// Each with the replica's node. Replicas that have outvoted their primary were right to differ from it, and are left out.
+pub(crate) fn findings(reports: &Reports) -> impl Iterator<Item = (NodeId, &Finding)> {
+    let all = || {
+        let reported = reports.iter().filter_map(|(node, report)| Some((node, report.as_ref().ok()?)));
+        reported.flat_map(|(by, report)| report.findings.iter().map(move |found| (&by.virtual_storage, found)))
+    };
+    let outvoted = all().filter(|(_, found)| found.condition == Condition::Outvoted);
+    let outvoted: BTreeMap<_, _> = outvoted.map(|(of, found)| ((of, &found.path), found.age)).collect();
+    let shown = all().filter(move |(of, found)| {
+        let was_right = outvoted.get(&(*of, &found.path)).is_some_and(|age| age.abs_diff(found.age) < VOTE_MAX);
+        !(was_right && matches!(found.condition, Condition::Diverged { .. }))
+    });
+    shown.map(|(of, found)| (NodeId::new(of.clone(), found.storage.clone()), found))
+}
+
+pub(crate) fn sentence(Finding { path, storage, condition, age }: &Finding) -> String {
+    let age = duration(millis(*age));
+    match condition {
+        Condition::Failing(why) if path.is_empty() => format!("{storage} is not reached for {age}: {why}"),
+        Condition::Failing(why) => format!("{path} on {storage} fails for {age}: {why}"),
+        Condition::Outvoted => {
+            format!(
+                "{path} on {storage} diverged {age} ago, as primary, and needed a snapshot: its replicas outvoted it."
+            )
+        }
+        Condition::Diverged { method: Some(method) } => format!(
+            "{path} on {storage} diverged {age} ago, and needed a snapshot: {method} had another result there. Is it deterministic?"
+        ),
+        Condition::Diverged { method: None } => {
+            format!("{path} on {storage} diverged {age} ago, and needed a snapshot: its data differed.")
+        }
+        Condition::Importing { bytes } => format!("{path} on {storage} imports a snapshot: {} in {age}.", size(*bytes)),
+        Condition::Lagging { writes, bytes } => {
+            format!("{path} on {storage} lags by {} ({}), for {age}.", count(*writes, "write", "writes"), size(*bytes))
+        }
+    }
+}
+
+/// Whether all nodes are sidecars.
+pub(super) fn are_all(facts: &Facts) -> bool {
+    !facts.sidecars.is_empty() && facts.sidecars.len() == facts.nodes.len()
+}
+
+pub(super) fn problems(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<Problem> {
+    let of_node =
+        |node: &NodeId, text| problem(Level::Warning, text, format!("quorate node {}", quoted(node.storage.as_str())));
+    let of_nodes = facts.sidecars.iter().filter_map(|(node, report)| match report {
+        Ok(report) => Some(of_node(node, format!("{} does not serve: {}", node.storage, report.problem.as_ref()?))),
+        // A node that is down is reported already, but one that refuses the stream is down because of that.
+        Err(why) => (healthy.contains(node) || facts.says_it_does_not_serve(node))
+            .then(|| of_node(node, format!("The sidecar {} has no control stream: {why}", node.storage))),
+    });
+    let with_sidecars: BTreeSet<_> = facts.sidecars.keys().map(|node| &node.virtual_storage).collect();
+    let mixed = healthy
+        .iter()
+        .filter(|node| with_sidecars.contains(&node.virtual_storage) && !facts.sidecars.contains_key(node));
+    let mixed = mixed.map(|node| {
+        let text = format!(
+            "{} is no sidecar, unlike others of {}: they cannot replicate to each other.",
+            node.storage, node.virtual_storage
+        );
+        Problem { level: Level::Critical, ..of_node(node, text) }
+    });
+    let mut problems: Vec<Problem> = mixed.take(LISTED_MAX).chain(of_nodes.take(LISTED_MAX)).collect();
+    let mut found: Vec<&Finding> =
+        findings(&facts.sidecars).filter(|(node, _)| healthy.contains(node)).map(|(_, found)| found).collect();
+    found.sort_by(|one, other| one.condition.cmp(&other.condition));
+    problems.extend(found.iter().take(LISTED_MAX).map(|found| {
+        let level = match found.condition {
+            Condition::Importing { .. } => Level::Ok,
+            Condition::Lagging { .. } if found.age < LAG_MAX => Level::Ok,
+            _ => Level::Warning,
+        };
+        let next = (!found.path.is_empty()).then(|| format!("quorate explain {}", quoted(&found.path)));
+        problem(level, sentence(found), next)
+    }));
+    if let Some(more) = found.len().checked_sub(LISTED_MAX).filter(|more| *more > 0) {
+        let text = format!("Sidecars report {} about replicas.", count(more as u64, "more thing", "more things"));
+        problems.push(problem(Level::Ok, text, "quorate repo outdated".to_owned()));
+    }
+    problems
+}

@@ -1,0 +1,126 @@
+//! `quorate sidecar`: a [`Sidecar`] as a process of its own, with its port, its signals and the process of its service.
+
+use crate::{
+    cli::{Exit, Trouble},
+    daemon::{LogFormat, log},
+};
+use futures_util::future::OptionFuture;
+use quorate::transport::NodeAddress;
+use quorate_router::port::{acceptor, secured};
+use quorate_sidecar::{CommandLines, Commands, Settings, Sidecar, Snapshots, connect};
+use rustix::process::{Pid, Signal, kill_process_group};
+use sd_notify::{NotifyState, notify};
+use std::{convert::Infallible, ffi::OsString, fmt::Display, net::SocketAddr, sync::Arc, time::Duration};
+use tokio::{
+    net::TcpListener,
+    process::{Child, Command},
+    signal::unix::{SignalKind, signal},
+    time::{sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+
+/// How long the service may take to end after SIGTERM.
+const SERVICE_STOP_MAX: Duration = Duration::from_secs(30);
+/// Pause after a connection could not be accepted, as without free file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The time for which the sidecar outlives its service, to tell routers which write has crashed it.
+const LAST_WORDS: Duration = Duration::from_millis(250);
+
+/// What to run.
+pub(crate) struct Plan {
+    pub(crate) settings: Settings,
+    pub(crate) listen: SocketAddr,
+    pub(crate) service: NodeAddress,
+    /// `None`: the service has the methods.
+    pub(crate) snapshots: Option<CommandLines>,
+    /// Empty: something else starts the service.
+    pub(crate) command: Vec<OsString>,
+    pub(crate) json_log: bool,
+}
+
+fn failed(why: impl Display) -> Trouble {
+    Trouble::new(Exit::Wrong, why.to_string())
+}
+
+/// Runs until a signal, or until the service ends.
+pub(crate) fn run(plan: Plan) -> Result<Exit, Trouble> {
+    let log = log::start(if plan.json_log { LogFormat::Json } else { LogFormat::Text });
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(failed)?;
+    runtime.spawn(log.report_dropped());
+    // On this thread, because the service is killed when the thread that started it ends.
+    let ended = runtime.block_on(serve(plan));
+    runtime.shutdown_timeout(Duration::from_secs(5));
+    if let Err(why) = &ended {
+        log.say(&format!("quorate: {why}"));
+    }
+    log.end();
+    Ok(ended.map_or_else(|why| why.exit, |()| Exit::Well))
+}
+
+async fn serve(Plan { settings, listen, service, snapshots, command, .. }: Plan) -> Result<(), Trouble> {
+    let (mut terminated, mut interrupted) =
+        (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
+    let identity = settings.dial.tls_identity.as_ref();
+    let tls = identity.map(|own| acceptor("sidecar", &own.certificate, &own.key, settings.dial.tls_ca.as_deref()));
+    let tls = tls.transpose().map_err(|why| Trouble::new(Exit::Usage, why))?;
+    let listener = TcpListener::bind(listen).await.map_err(|error| failed(format!("--listen {listen}: {error}")))?;
+    std::fs::create_dir_all(&settings.directory)
+        .map_err(|error| failed(format!("--data {}: {error}", settings.directory.display())))?;
+    let commands = snapshots.map(|lines| Commands::open(settings.directory.join("imports"), lines));
+    let snapshots = commands.transpose().map_err(failed)?.map(|commands| Arc::new(commands) as Arc<dyn Snapshots>);
+    let name = settings.name.clone();
+    let sidecar = Arc::new(Sidecar::open(settings, connect(service).map_err(failed)?, snapshots).map_err(failed)?);
+    let mut service = (!command.is_empty()).then(|| start(&command)).transpose()?;
+    tokio::spawn(accept(listener, tls, Arc::clone(&sidecar)));
+    tracing::info!(%name, address = %listen, "the sidecar is served");
+    _ = notify(&[NotifyState::Ready]);
+    tokio::select! {
+        _ = terminated.recv() => {}
+        _ = interrupted.recv() => {}
+        Some(exited) = OptionFuture::from(service.as_mut().map(Child::wait)) => {
+            let why = format!("the service has ended with {}", exited.map_err(failed)?);
+            sidecar.fail(why.clone());
+            sleep(LAST_WORDS).await;
+            return Err(failed(why));
+        }
+    }
+    _ = notify(&[NotifyState::Stopping]);
+    sidecar.stop().await;
+    OptionFuture::from(service.map(stop)).await.transpose().map(drop)
+}
+
+async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sidecar: Arc<Sidecar>) -> Infallible {
+    loop {
+        match listener.accept().await {
+            Ok((socket, _)) => {
+                // Nagle's algorithm would delay small messages.
+                _ = socket.set_nodelay(true);
+                let (tls, sidecar) = (tls.clone(), Arc::clone(&sidecar));
+                tokio::spawn(async move {
+                    if let Ok(socket) = secured(socket, tls).await {
+                        sidecar.serve(socket).await;
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the sidecar could not accept a connection");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// In a group of its own, so that Ctrl-C reaches it only after the sidecar has handed its work over.
+fn start(command: &[OsString]) -> Result<Child, Trouble> {
+    let mut process = Command::new(std::env::current_exe().map_err(failed)?);
+    process.args(["with-parent", "--"]).args(command).env_remove("NOTIFY_SOCKET").process_group(0);
+    process.stdin(std::process::Stdio::null()).kill_on_drop(true).spawn().map_err(failed)
+}
+
+async fn stop(mut service: Child) -> Result<(), Trouble> {
+    if let Some(group) = service.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+        _ = kill_process_group(group, Signal::TERM);
+    }
+    let late = |_| failed(format!("the service did not end within {SERVICE_STOP_MAX:?} after SIGTERM, and is killed"));
+    timeout(SERVICE_STOP_MAX, service.wait()).await.map_err(late)?.map(drop).map_err(failed)
+}

@@ -1,0 +1,131 @@
+//! What operators are told about replicas. It is kept in memory, and no decision depends on it.
+
+use quorate::rules::{
+    ids::Storage,
+    sidecar::{Condition, Finding, Totals},
+};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// Maximum number of repositories with findings. Beyond it only lag is left out, up to twice as many.
+const KEPT_MAX: usize = 10_000;
+/// Maximum number of findings in a report.
+const LISTED_MAX: usize = 100;
+/// Maximum number of characters of a cause.
+const TEXT_MAX: usize = 300;
+
+/// A replica has one finding of each kind at most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Failing,
+    Diverged,
+    Importing,
+    Lagging,
+}
+
+impl Kind {
+    fn of(condition: &Condition) -> Self {
+        match condition {
+            Condition::Failing(_) => Kind::Failing,
+            Condition::Outvoted | Condition::Diverged { .. } => Kind::Diverged,
+            Condition::Importing { .. } => Kind::Importing,
+            Condition::Lagging { .. } => Kind::Lagging,
+        }
+    }
+
+    /// How long it is shown without an update. What fails is tried again within seconds.
+    fn lasts(self) -> Duration {
+        Duration::from_secs(if self == Kind::Failing { 15 } else { 3_600 })
+    }
+}
+
+struct Found {
+    condition: Condition,
+    since: Instant,
+    updated: Instant,
+    /// Of lag: the index that the replica has.
+    index: Option<u64>,
+}
+
+type Table = BTreeMap<String, BTreeMap<(Storage, Kind), Found>>;
+
+/// By path. The empty path stands for the whole node.
+#[derive(Default)]
+pub(crate) struct Findings(Mutex<Table>);
+
+fn insert(table: &mut Table, path: &str, storage: Storage, mut condition: Condition, index: Option<u64>) {
+    let (kind, now) = (Kind::of(&condition), Instant::now());
+    if table.len() >= KEPT_MAX * if kind == Kind::Lagging { 1 } else { 2 } && !table.contains_key(path) {
+        return;
+    }
+    if let Condition::Failing(why) = &mut condition {
+        *why = why.chars().take(TEXT_MAX).collect();
+    }
+    let of_path = table.entry(path.to_owned()).or_default();
+    let earlier = of_path.get(&(storage.clone(), kind)).filter(|_| kind != Kind::Diverged);
+    let since = earlier.map_or(now, |earlier| earlier.since);
+    of_path.insert((storage, kind), Found { condition, since, updated: now, index });
+}
+
+impl Findings {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set(&self, path: &str, storage: &Storage, condition: Condition) {
+        insert(&mut self.table(), path, storage.clone(), condition, None);
+    }
+
+    pub(crate) fn clear(&self, path: &str, storage: &Storage, kind: Kind) {
+        self.table().get_mut(path).map(|of_path| of_path.remove(&(storage.clone(), kind)));
+    }
+
+    /// The index at which a replica was last known to lag.
+    pub(crate) fn lags_at(&self, path: &str, storage: &Storage) -> Option<u64> {
+        self.table().get(path)?.get(&(storage.clone(), Kind::Lagging))?.index
+    }
+
+    /// Replaces the lag of all replicas.
+    pub(crate) fn set_lags(&self, path: &str, lags: Vec<(Storage, u64, Condition)>) {
+        let mut table = self.table();
+        if let Some(of_path) = table.get_mut(path) {
+            of_path.retain(|(storage, kind), _| *kind != Kind::Lagging || lags.iter().any(|(of, ..)| of == storage));
+        }
+        lags.into_iter().for_each(|(storage, index, lag)| insert(&mut table, path, storage, lag, Some(index)));
+    }
+
+    /// Also drops what has expired.
+    pub(crate) fn listed(&self) -> (Vec<Finding>, Totals) {
+        let (mut table, mut totals) = (self.table(), Totals::default());
+        table.retain(|_, of_path| {
+            of_path.retain(|(_, kind), found| found.updated.elapsed() < kind.lasts());
+            !of_path.is_empty()
+        });
+        let all = table.iter().flat_map(|(path, of_path)| of_path.iter().map(move |(key, found)| (path, key, found)));
+        let mut all: Vec<_> = all.collect();
+        for (.., found) in &all {
+            match found.condition {
+                Condition::Failing(_) => {}
+                Condition::Outvoted | Condition::Diverged { .. } => totals.diverged += 1,
+                Condition::Importing { bytes } => {
+                    (totals.imports, totals.import_bytes) = (totals.imports + 1, totals.import_bytes + bytes)
+                }
+                Condition::Lagging { writes, bytes } => {
+                    (totals.lag_writes, totals.lag_bytes) = (totals.lag_writes + writes, totals.lag_bytes + bytes)
+                }
+            }
+        }
+        all.sort_by_key(|(_, (_, kind), found)| (*kind, found.since));
+        let listed = all.into_iter().take(LISTED_MAX).map(|(path, (storage, _), found)| Finding {
+            path: path.clone(),
+            storage: storage.clone(),
+            condition: found.condition.clone(),
+            age: found.since.elapsed(),
+        });
+        (listed.collect(), totals)
+    }
+}

@@ -1,0 +1,114 @@
+//! How calls, messages and orders reach the task of a repository, and what callers get back.
+
+use crate::{
+    engine::Error,
+    payload::Payload,
+    protocol::{Call, CallId, Entry, Input, Message, Refusal, SnapshotHeader},
+    snapshot::Fetched,
+    store::{Responses, Trim},
+};
+use quorate::rules::ids::Storage;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+/// Maximum number of messages from other nodes in a mailbox. Each other event answers an effect or belongs to a call.
+const MESSAGES_MAX: usize = 1_024;
+
+pub(crate) fn random() -> u64 {
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    high ^ low
+}
+
+pub(crate) enum Event {
+    Input(Input<Payload>),
+    Message {
+        input: Input<Payload>,
+        _permit: OwnedSemaphorePermit,
+    },
+    Call(CallId, Call<Payload>, mpsc::UnboundedSender<Result<Notice, Error>>),
+    Fetched(u64, Option<(SnapshotHeader, Fetched)>),
+    Trim(Trim),
+    /// The sender is told when the input's effects are on disk.
+    Awaited(Input<Payload>, oneshot::Sender<()>),
+    /// The sender is dropped when the replica is at rest.
+    Rest(oneshot::Sender<()>),
+}
+
+/// What a caller is told.
+pub(crate) enum Notice {
+    /// The read may begin, its message may pass, or the order is carried out.
+    Proceed,
+    Response(Payload),
+    /// Writes go on when `pause` is dropped.
+    Export {
+        header: SnapshotHeader,
+        responses: Responses,
+        pause: oneshot::Sender<()>,
+    },
+}
+
+#[derive(Clone)]
+pub(crate) struct Mailbox {
+    events: mpsc::UnboundedSender<Event>,
+    messages: Arc<Semaphore>,
+}
+
+/// A call in progress, which ends when this is dropped.
+pub(crate) struct Caller {
+    id: CallId,
+    notices: mpsc::UnboundedReceiver<Result<Notice, Error>>,
+    mailbox: Mailbox,
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        self.mailbox.input(Input::Ended(self.id));
+    }
+}
+
+impl Caller {
+    pub(crate) async fn next(&mut self) -> Result<Notice, Error> {
+        self.notices.recv().await.unwrap_or(Err(Error::Refused(Refusal::Interrupted)))
+    }
+
+    /// Waits until what the read has got from the service may leave.
+    pub(crate) async fn confirm(&mut self) -> Result<(), Error> {
+        self.mailbox.input(Input::Seen(self.id));
+        self.next().await.map(drop)
+    }
+}
+
+impl Mailbox {
+    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<Event>) {
+        let (events, receiver) = mpsc::unbounded_channel();
+        (Self { events, messages: Arc::new(Semaphore::new(MESSAGES_MAX)) }, receiver)
+    }
+
+    pub(crate) fn post(&self, event: Event) {
+        // If the task has failed, callers learn it from their closed channel.
+        let _ = self.events.send(event);
+    }
+
+    pub(crate) fn input(&self, input: Input<Payload>) {
+        self.post(Event::Input(input));
+    }
+
+    /// Fails if the log does.
+    pub(crate) fn awaited(&self, input: Input<Payload>) -> oneshot::Receiver<()> {
+        let (told, done) = oneshot::channel();
+        self.post(Event::Awaited(input, told));
+        done
+    }
+
+    pub(crate) fn message(&self, from: Storage, message: Message<Vec<Entry<Payload>>>) {
+        if let Ok(_permit) = Arc::clone(&self.messages).try_acquire_owned() {
+            self.post(Event::Message { input: Input::Message(from, message), _permit });
+        }
+    }
+
+    pub(crate) fn call(self, call: Call<Payload>) -> Caller {
+        let (id, (sender, notices)) = (CallId(random()), mpsc::unbounded_channel());
+        self.post(Event::Call(id, call, sender));
+        Caller { id, notices, mailbox: self }
+    }
+}

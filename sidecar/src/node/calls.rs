@@ -1,0 +1,170 @@
+//! Turns a router's call into a read or a write of the engine, and its result into a response with an [`Outcome`].
+
+use super::Node;
+use crate::{
+    Body, Error,
+    protocol::{Claim, Refusal, RequestId, Retry, Route},
+};
+use futures_util::{StreamExt as _, stream};
+use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body::{Body as _, Frame};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use percent_encoding::percent_decode;
+use quorate::{
+    fencing::{CALL_KEY, EpochGuard, FenceRefusal, REPOSITORY_KEY},
+    rules::sidecar::{AGE_KEY, CRASHES_KEY, OUTCOME_KEY, Outcome, ROUTE_KEY},
+};
+use std::{
+    borrow::Cow,
+    convert::Infallible,
+    sync::{PoisonError, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::timeout;
+use tonic::{Code, Status, body::Body as GrpcBody};
+use tower::{BoxError, ServiceExt as _};
+use xxhash_rust::xxh3::xxh3_128;
+
+const PATH_KEY: &str = "quorate-path";
+const REQUEST_ID_KEY: &str = "quorate-request-id";
+/// The keys `quorate-*` that reach the service, beside those of the engine.
+const OF_SERVICES: [&str; 3] = [PATH_KEY, REPOSITORY_KEY, REQUEST_ID_KEY];
+
+/// A call without a response from the service.
+struct Ended(Outcome, Status);
+
+impl Ended {
+    fn new(outcome: Outcome, code: Code, why: impl Into<String>) -> Self {
+        Self(outcome, Status::new(code, why))
+    }
+
+    fn invalid(why: impl Into<String>) -> Self {
+        Self::new(Outcome::Invalid, Code::FailedPrecondition, why)
+    }
+
+    fn of(error: Error, presented: &Claim) -> Self {
+        let unavailable = |outcome, why: &str| Self::new(outcome, Code::Unavailable, why);
+        match error {
+            Error::Refused(Refusal::Fenced(Claim { repository, epoch: current, primary: Some(primary) }))
+                if repository == presented.repository && current > presented.epoch =>
+            {
+                let stale = FenceRefusal::StaleEpoch { repository, presented: presented.epoch, current, primary };
+                Self(Outcome::Refused, stale.to_status())
+            }
+            Error::Refused(Refusal::Fenced(_)) => unavailable(Outcome::Refused, "the repository was removed"),
+            Error::Refused(Refusal::Busy) => unavailable(Outcome::Refused, "too many calls wait for the repository"),
+            Error::Refused(Refusal::ServiceUnavailable) => {
+                unavailable(Outcome::Refused, "the sidecar does not reach its service")
+            }
+            Error::Refused(Refusal::Interrupted) => unavailable(Outcome::Interrupted, "the primary has changed"),
+            Error::Refused(Refusal::ServiceCrashed) => unavailable(Outcome::Crashed, "the service crashed during it"),
+            Error::Refused(Refusal::OutcomeUnknown) => unavailable(
+                Outcome::Unknown,
+                "the service has crashed during it twice, or no node has kept the request ids since its first attempt",
+            ),
+            Error::TooLarge(_) => Self::new(Outcome::Invalid, Code::ResourceExhausted, error.to_string()),
+            Error::Incomplete(_) => Self::invalid(error.to_string()),
+            Error::Service(_) => unavailable(Outcome::Crashed, &error.to_string()),
+            Error::Unconfirmed | Error::Log(_) => unavailable(Outcome::Interrupted, &error.to_string()),
+        }
+    }
+}
+
+fn marked(mut response: Response<GrpcBody>, outcome: Outcome) -> Response<GrpcBody> {
+    response.headers_mut().insert(OUTCOME_KEY, HeaderValue::from_static(outcome.as_str()));
+    response
+}
+
+pub(super) async fn respond(node: &Node, request: Request<GrpcBody>) -> Response<GrpcBody> {
+    node.was_called.store(true, Ordering::Relaxed);
+    call(node, request).await.unwrap_or_else(|Ended(outcome, status)| marked(status.into_http(), outcome))
+}
+
+fn text<'a>(headers: &'a HeaderMap, key: &str) -> Option<Cow<'a, str>> {
+    percent_decode(headers.get(key)?.as_bytes()).decode_utf8().ok()
+}
+
+/// Removes what only the sidecar may know, such as the signature of the call.
+fn for_service(headers: &mut HeaderMap) {
+    let is_own = |key: &str| key.starts_with("quorate-") && !OF_SERVICES.contains(&key);
+    for key in headers.keys().filter(|key| is_own(key.as_str())).cloned().collect::<Vec<_>>() {
+        headers.remove(key);
+    }
+}
+
+async fn call(node: &Node, request: Request<GrpcBody>) -> Result<Response<GrpcBody>, Ended> {
+    let (mut head, body) = request.into_parts();
+    let (headers, method) = (&head.headers, head.uri.path());
+    let is_internal = ["/quorate.node.", "/quorate.snapshot."].iter().any(|own| method.starts_with(own));
+    let guard = head.extensions.get::<EpochGuard>().filter(|_| !is_internal);
+    let path = text(headers, PATH_KEY).filter(|path| !path.is_empty());
+    let Some((guard, path)) = guard.zip(path.map(Cow::into_owned)) else {
+        return Err(Ended::invalid("this node is a sidecar, and takes only the calls of routers of its own version"));
+    };
+    let kind = headers.get(CALL_KEY).map(HeaderValue::as_bytes);
+    if kind == Some(b"read") && headers.get("quorate-read").is_some_and(|from| from == "replica") {
+        for_service(&mut head.headers);
+        head.headers.insert("quorate-role", HeaderValue::from_static("replica"));
+        let response = node.service.clone().oneshot(Request::from_parts(head, body)).await;
+        return Ok(response.unwrap_or_else(|status| Status::unavailable(status.message()).into_http()));
+    }
+    let route = text(headers, ROUTE_KEY).and_then(|route| serde_json::from_str::<Route>(&route).ok());
+    let is_fenced = |route: &Route| (route.claim.repository, route.claim.epoch) == (guard.repository(), guard.epoch());
+    let Some(route) = route.filter(is_fenced) else {
+        // A router of this version learns within milliseconds what the node is.
+        let why = format!(
+            "{} is a sidecar, and the call has no `{ROUTE_KEY}`: all nodes of a virtual storage must be sidecars, and routers need their version",
+            node.membership.name()
+        );
+        return Err(Ended(
+            Outcome::Refused,
+            FenceRefusal::InvalidMetadata { problem: why }.before_service(node.membership.name()),
+        ));
+    };
+    let of = text(headers, "quorate-virtual-storage").unwrap_or_default();
+    node.membership.serves(&of).map_err(|why| Ended::new(Outcome::Refused, Code::Unavailable, why))?;
+    let claim = route.claim.clone();
+    let response = if kind == Some(b"read") {
+        for_service(&mut head.headers);
+        node.engine.read(&path, route, Request::from_parts(head, Body::new(body.map_err(Into::into)))).await
+    } else {
+        let id = headers.get(REQUEST_ID_KEY).ok_or_else(|| Ended::invalid("the write has no request id"))?;
+        let id = RequestId(xxh3_128(&[method.as_bytes(), b" ", id.as_bytes()].concat()));
+        let crashes = text(headers, CRASHES_KEY).and_then(|crashes| crashes.parse().ok()).unwrap_or(0);
+        let age = text(headers, AGE_KEY).map(|age| Duration::from_millis(age.parse().unwrap_or(u64::MAX)));
+        let _running = node.writes.lock().unwrap_or_else(PoisonError::into_inner).subscribe();
+        for_service(&mut head.headers);
+        let request = Request::from_parts(head, without_pauses(body, node.upload_timeout));
+        node.engine.write(&path, route, id, age.map(|age| Retry { age, crashes }), request).await
+    };
+    let response = response.map_err(|error| Ended::of(error, &claim))?;
+    Ok(marked(response.map(|body| with_outcome(body, claim)), Outcome::Confirmed))
+}
+
+/// The client of a bidirectional write waits for a response before it ends its request, and the write waits for that end.
+fn without_pauses(body: GrpcBody, limit: Duration) -> Body {
+    Body::new(StreamBody::new(stream::try_unfold(body, move |mut body| async move {
+        let paused = |_| {
+            format!(
+                "it has paused for {limit:?}. A write begins when its request has ended, so it cannot be bidirectional"
+            )
+        };
+        let frame = timeout(limit, body.frame()).await.map_err(paused)?.transpose()?;
+        Ok::<_, BoxError>(frame.map(|frame| (frame, body)))
+    })))
+}
+
+/// Ends a stream that the engine has cut off with a status.
+fn with_outcome(body: Body, claim: Claim) -> GrpcBody {
+    if body.is_end_stream() {
+        return GrpcBody::empty();
+    }
+    let ended = move |error: BoxError| {
+        let error = error.downcast().map_or_else(Error::Service, |error| *error);
+        let Ended(outcome, status) = Ended::of(error, &claim);
+        Frame::trailers(marked(status.into_http(), outcome).into_parts().0.headers)
+    };
+    GrpcBody::new(StreamBody::new(
+        BodyStream::new(body).map(move |frame| Ok::<_, Infallible>(frame.unwrap_or_else(&ended))),
+    ))
+}

@@ -1,0 +1,167 @@
+//! Which node of which cluster this sidecar is, as supervisors say and its files confirm; and the epoch log by which they know it.
+
+use super::health::{Cause, Health};
+use crate::{Epochs, protocol::Claim};
+use futures_util::future::BoxFuture;
+use quorate::{
+    fencing::{self, EpochRecord, EpochStore, FenceReport, FileEpochStore, Observed, StoreAnswer},
+    rules::{
+        epoch::{Epoch, Generation, NodeRecords, RecordsQuery},
+        ids::{EpochLogId, RepositoryId, Storage},
+        sidecar::{Hello, LOG_PREFIX},
+    },
+    transport::NodeAddress,
+};
+use std::{
+    fs, io,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::sync::{Mutex, watch};
+
+const NO_SUPERVISOR: &str = "no supervisor has connected to the sidecar yet";
+
+pub(super) struct Membership {
+    name: Storage,
+    epochs: Arc<EpochLog>,
+    /// The file with the name of the virtual storage. Two would share the service's paths.
+    virtual_storage: Mutex<PathBuf>,
+    /// The last one that was accepted.
+    hello: watch::Sender<Option<Hello>>,
+    health: Arc<Health>,
+}
+
+fn full_name(hello: &Hello, storage: &Storage) -> String {
+    format!("{:?} of {:?} in cluster {}", storage.as_str(), hello.virtual_storage.as_str(), hello.cluster)
+}
+
+impl Membership {
+    pub(super) fn open(name: Storage, directory: &Path, health: Arc<Health>) -> io::Result<Self> {
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        created.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
+        let store = FileEpochStore::open(directory.join("epochs")).map_err(io::Error::other)?;
+        let id = store.log_id().ok_or_else(|| io::Error::other("the epoch log is that of an old node library"))?;
+        let id = EpochLogId::new(format!("{LOG_PREFIX}{id}")).map_err(io::Error::other)?;
+        let (epochs, virtual_storage) = (Arc::new(EpochLog { store, id }), directory.join("virtual-storage").into());
+        Ok(Self { name, epochs, virtual_storage, hello: watch::Sender::new(None), health })
+    }
+
+    pub(super) fn name(&self) -> &Storage {
+        &self.name
+    }
+
+    pub(super) fn store(&self) -> Arc<dyn EpochStore> {
+        self.epochs.clone()
+    }
+
+    pub(super) fn log(&self) -> EpochLogId {
+        self.epochs.id.clone()
+    }
+
+    /// The node is down while no supervisor takes it for what it is.
+    pub(super) async fn join(&self, hello: Hello) -> Result<(), String> {
+        let file = self.virtual_storage.lock().await;
+        let checked = self.check(&hello, &file).await;
+        if checked.is_ok() {
+            self.hello.send_replace(Some(hello));
+        }
+        self.health.set(Cause::Membership, checked.clone().err().filter(|_| self.hello.borrow().is_none()));
+        checked
+    }
+
+    async fn check(&self, hello: &Hello, file: &Path) -> Result<(), String> {
+        if hello.storage != self.name {
+            return Err(format!("its name is {}, and supervisors expect {} at its address", self.name, hello.storage));
+        }
+        let known = self.hello.borrow().as_ref().map(|known| known.cluster.clone());
+        if let Some(own) = self.epochs.report().cluster.or(known).filter(|own| *own != hello.cluster) {
+            return Err(format!("it belongs to cluster {own}, and the supervisor to {}", hello.cluster));
+        }
+        let (wanted, unusable) = (hello.virtual_storage.as_str(), |error| format!("{}: {error}", file.display()));
+        match tokio::fs::read_to_string(file).await {
+            Ok(own) if own == wanted => Ok(()),
+            Ok(own) if !own.is_empty() => {
+                Err(format!("it serves virtual storage {own:?}, by {}, and cannot serve {wanted:?}", file.display()))
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(error)),
+            _ => tokio::fs::write(file, wanted).await.map_err(unusable),
+        }
+    }
+
+    fn joined<T>(&self, read: impl FnOnce(&Hello) -> Result<T, String>) -> Result<T, String> {
+        read(self.hello.borrow().as_ref().ok_or(NO_SUPERVISOR)?)
+    }
+
+    pub(super) fn serves(&self, virtual_storage: &str) -> Result<(), String> {
+        self.joined(|Hello { virtual_storage: own, .. }| match own.as_str() == virtual_storage {
+            true => Ok(()),
+            false => Err(format!("the sidecar {} serves only virtual storage {:?}", self.name, own.as_str())),
+        })
+    }
+
+    /// Another sidecar's address, and its full name.
+    pub(super) fn peer(&self, storage: &Storage) -> Result<(NodeAddress, String), String> {
+        self.joined(|hello| {
+            let address = hello.addresses.get(storage).ok_or("a supervisor's configuration lacks the node")?;
+            Ok((NodeAddress::new(address.clone()).map_err(|error| error.to_string())?, full_name(hello, storage)))
+        })
+    }
+
+    /// Whether this full name is the sidecar's own.
+    pub(super) fn is(&self, meant: &[u8]) -> Result<(), String> {
+        let own = self.joined(|hello| Ok(full_name(hello, &self.name)))?;
+        if own.as_bytes() == meant { Ok(()) } else { Err(format!("the sidecar at that address is {own}")) }
+    }
+}
+
+impl Epochs for Membership {
+    fn store(&self, claim: &Claim, recorded: Option<(Epoch, Generation)>) -> BoxFuture<'static, io::Result<()>> {
+        let (cluster, Claim { repository, epoch, primary }) = (self.joined(|of| Ok(of.cluster.clone())), claim.clone());
+        let (epochs, health) = (Arc::clone(&self.epochs), Arc::clone(&self.health));
+        Box::pin(async move {
+            // Only the expiry of the log comes before the first supervisor, and it changes no claim.
+            let cluster = cluster.map_err(io::Error::other)?;
+            let stored = async {
+                if let Some(primary) = primary {
+                    // It may know a later epoch already, from an announcement.
+                    epochs.observe(&fencing::Claim { cluster, repository, epoch, primary }).await?;
+                }
+                let Some((epoch, generation)) = recorded else { return Ok(()) };
+                epochs.record_write(repository, generation, epoch).await.map(drop)
+            };
+            let failed = |error: &fencing::EpochStoreError| health.set(Cause::Epochs, Some(error.to_string()));
+            stored.await.inspect_err(failed).map_err(io::Error::other)
+        })
+    }
+}
+
+/// An epoch log whose identity says that the node is a sidecar.
+struct EpochLog {
+    store: FileEpochStore,
+    id: EpochLogId,
+}
+
+impl EpochStore for EpochLog {
+    fn observe<'a>(&'a self, claim: &'a fencing::Claim) -> StoreAnswer<'a, Observed> {
+        self.store.observe(claim)
+    }
+    fn adopted(&self, repository: RepositoryId, epoch: Epoch) -> StoreAnswer<'_, ()> {
+        self.store.adopted(repository, epoch)
+    }
+    fn record(&self, repository: RepositoryId) -> Option<EpochRecord> {
+        self.store.record(repository)
+    }
+    fn report(&self) -> FenceReport {
+        self.store.report()
+    }
+    fn log_id(&self) -> Option<EpochLogId> {
+        Some(self.id.clone())
+    }
+    fn record_write(&self, repository: RepositoryId, generation: Generation, epoch: Epoch) -> StoreAnswer<'_, bool> {
+        self.store.record_write(repository, generation, epoch)
+    }
+    fn latest_records(&self, query: &RecordsQuery) -> Option<NodeRecords> {
+        self.store.latest_records(query)
+    }
+}

@@ -1,0 +1,280 @@
+//! The gRPC server around the engine, which supervisors, routers and other sidecars call.
+//!
+//! | file | job |
+//! |---|---|
+//! | `calls` | a router's call to the engine, and the result back |
+//! | `control` | the supervisors' control streams |
+//! | `peers` | streams to other sidecars |
+//! | `membership` | which node of which cluster this is, and its epoch log |
+//! | `health` | whether the node serves |
+//! | `upstream` | connections to a service in another process |
+
+mod calls;
+mod control;
+mod health;
+mod membership;
+mod peers;
+mod upstream;
+
+pub use upstream::connect;
+
+use crate::{
+    Body, Engine, Methods, Options, Ports, Snapshots,
+    service::{self, Channel},
+};
+use bytes::Bytes;
+use control::Supervisors;
+use health::{Cause, Health};
+use http::{Request, Response, header::AUTHORIZATION};
+use hyper::{body::Incoming, server::conn::http2};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use membership::Membership;
+use peers::Peers;
+use quorate::{
+    config::Secret,
+    fencing::{FenceLayer, FenceServer},
+    node::require_token,
+    rules::{ids::Storage, sidecar::ToSidecar},
+    transport::DialOptions,
+};
+use std::{
+    convert::Infallible,
+    io,
+    path::PathBuf,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::{mpsc, watch},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use tonic::{Status, body::Body as GrpcBody};
+use tower::{BoxError, Layer as _, ServiceExt as _};
+
+/// Maximum number of calls in progress on one connection. Routers open another one then.
+const STREAMS_MAX: u32 = 1_024;
+/// Maximum size of a call's metadata: twice what routers take from clients.
+const METADATA_MAX: u32 = 2 << 20;
+const KEEPALIVE: Duration = Duration::from_secs(10);
+/// Maximum number of requests that wait for a supervisor's stream.
+const REQUESTS_MAX: usize = 16_384;
+/// Maximum time of each step of a stop.
+const STOP_STEP_MAX: Duration = Duration::from_secs(10);
+/// The time without a call after which the routers are taken to have left.
+const QUIET: Duration = Duration::from_millis(250);
+const REFLECTION: [&str; 2] = [
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
+
+/// The settings of a [`Sidecar`].
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The node's storage name in the supervisors' configuration.
+    pub name: Storage,
+    /// For the sidecar's own files. They belong to the service's data: who loses or restores one must do so with the other.
+    pub directory: PathBuf,
+    /// Calls must be signed with it, and those to other sidecars are. Default: none.
+    pub token: Option<Secret>,
+    /// The certificates for other sidecars.
+    pub dial: DialOptions,
+    /// The longest pause within the request of a write. Default: 30 seconds.
+    pub upload_timeout: Duration,
+    /// Those of the engine.
+    pub options: Options,
+}
+
+impl Settings {
+    /// The defaults.
+    #[must_use]
+    pub fn new(name: Storage, directory: PathBuf) -> Self {
+        let (token, dial, options) = Default::default();
+        Self { name, directory, token, dial, upload_timeout: Duration::from_secs(30), options }
+    }
+}
+
+/// What all calls share.
+struct Node {
+    engine: Engine,
+    service: Channel,
+    membership: Arc<Membership>,
+    supervisors: Supervisors,
+    health: Arc<Health>,
+    fence: FenceServer,
+    upload_timeout: Duration,
+    /// Each write in progress has a receiver.
+    writes: Mutex<watch::Sender<()>>,
+    was_called: AtomicBool,
+    is_closed: watch::Sender<bool>,
+}
+
+impl Node {
+    async fn closed(&self) {
+        _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+    }
+}
+
+/// A storage node around a service. Dropping it ends its work as a crash would.
+///
+/// ```no_run
+/// # async fn serve(routes: tonic::service::Routes) -> Result<(), Box<dyn std::error::Error>> {
+/// use quorate_sidecar::{Settings, Sidecar};
+///
+/// // `routes` has the service, and `quorate.snapshot.v1.Snapshots`.
+/// let sidecar = Sidecar::open(Settings::new("g1".parse()?, "/var/lib/notes/quorate".into()), routes, None)?;
+/// let listener = tokio::net::TcpListener::bind("127.0.0.1:2305").await?;
+/// loop {
+///     let (socket, _) = listener.accept().await?;
+///     socket.set_nodelay(true)?;
+///     tokio::spawn(sidecar.serve(socket));
+/// }
+/// # }
+/// ```
+pub struct Sidecar {
+    node: Arc<Node>,
+    fence: FenceLayer,
+    _tasks: JoinSet<()>,
+}
+
+impl Drop for Sidecar {
+    fn drop(&mut self) {
+        self.node.is_closed.send_replace(true);
+    }
+}
+
+impl Sidecar {
+    /// Opens or creates the sidecar's files. Without `snapshots` it calls the service's [methods](crate::proto). Blocks, and must be
+    /// called inside a tokio runtime.
+    pub fn open<S, B>(settings: Settings, service: S, snapshots: Option<Arc<dyn Snapshots>>) -> io::Result<Self>
+    where
+        S: tower::Service<Request<Body>, Response = Response<B>, Error: Into<BoxError>, Future: Send>
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let Settings { name, directory, token, dial, upload_timeout, options } = settings;
+        let (health, plain) = (Arc::new(Health::new()), service::boxed(service));
+        let credential = options.replica_authorization.clone();
+        let own = service::boxed(plain.clone().map_request(move |mut request: Request<Body>| {
+            request.headers_mut().extend(credential.clone().map(|credential| (AUTHORIZATION, credential)));
+            request
+        }));
+        let snapshots = snapshots.unwrap_or_else(|| Arc::new(Methods::new(own.clone())));
+        let membership = Arc::new(Membership::open(name.clone(), &directory, Arc::clone(&health))?);
+        let fence = FenceLayer::new(name.clone(), membership.store()).exempt(ToSidecar::METHOD).exempt(peers::METHOD);
+        let fence = token.iter().fold(fence, require_token);
+        let ((supervisors, requests), suspicious) = (mpsc::channel(REQUESTS_MAX), Arc::clone(&health));
+        let service = plain.clone().map_err(move |error| {
+            suspicious.check_now();
+            error
+        });
+        let network = Arc::new(Peers::new(Arc::clone(&membership), dial, token)?);
+        let ports =
+            Ports { service, snapshots: Arc::clone(&snapshots), network, epochs: membership.clone(), supervisors };
+        let (supervisors, writes, was_called, is_closed) = Default::default();
+        let node = Arc::new(Node {
+            engine: Engine::open(name, &directory, options, ports)?,
+            service: service::channel(plain),
+            membership,
+            supervisors,
+            health,
+            fence: fence.server(),
+            upload_timeout,
+            writes,
+            was_called,
+            is_closed,
+        });
+        let mut tasks = JoinSet::new();
+        tasks.spawn(control::forward(Arc::clone(&node), requests));
+        tasks.spawn(health::publish(Arc::clone(&node)));
+        tasks.spawn(health::watch_service(Arc::clone(&node), service::channel(own), snapshots));
+        Ok(Self { node, fence, _tasks: tasks })
+    }
+
+    /// Serves one connection, after its TLS handshake if it has one.
+    pub fn serve<C>(&self, connection: C) -> impl Future<Output = ()> + Send + use<C>
+    where
+        C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let (node, open) = (Arc::clone(&self.node), Arc::clone(&self.node));
+        let service = self.fence.layer(tower::service_fn(move |request: Request<Incoming>| {
+            let node = Arc::clone(&node);
+            async move { Ok::<_, Infallible>(respond(node, request.map(GrpcBody::new)).await) }
+        }));
+        let serving = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS_MAX)
+            // All that HTTP/2 allows, so that calls which wait never hold up another one.
+            .initial_connection_window_size((1 << 31) - 1)
+            .max_header_list_size(METADATA_MAX)
+            .max_pending_accept_reset_streams(4 * STREAMS_MAX as usize)
+            .max_local_error_reset_streams(None)
+            .auto_date_header(false)
+            .keep_alive_interval(KEEPALIVE)
+            .serve_connection(TokioIo::new(connection), TowerToHyperService::new(service));
+        async move {
+            tokio::select! {
+                _ = serving => {}
+                () = open.closed() => {}
+            }
+        }
+    }
+
+    /// Leaves the cluster so that no call fails, and so that the next start needs no snapshot. Takes a second or two, and at most 30.
+    /// Keep serving new connections meanwhile, and stop the service afterwards.
+    pub async fn stop(&self) {
+        let node = &self.node;
+        // Routers end their calls to a node that is down, and cannot repeat a large upload.
+        let running = std::mem::take(&mut *node.writes.lock().unwrap_or_else(PoisonError::into_inner));
+        _ = timeout(STOP_STEP_MAX, running.closed()).await;
+        node.health.set(Cause::Stop, Some("it stops".to_owned()));
+        // The new primaries take the end of the logs from here.
+        let quiet = async {
+            sleep(QUIET).await;
+            while node.was_called.swap(false, Ordering::Relaxed) {
+                sleep(QUIET).await;
+            }
+        };
+        _ = timeout(STOP_STEP_MAX, quiet).await;
+        node.is_closed.send_replace(true);
+        _ = timeout(STOP_STEP_MAX, node.engine.until_at_rest()).await;
+    }
+
+    /// Reports the node as down at once, because its service has ended.
+    pub fn fail(&self, why: String) {
+        self.node.health.set(Cause::Stop, Some(why));
+    }
+}
+
+/// The fence has let the call pass.
+async fn respond(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBody> {
+    let method = request.uri().path();
+    if let Some(method) = method.strip_prefix("/quorate.fence.v1.Fence/") {
+        if method == "ReportLatest" {
+            node.engine.before_comparison().await;
+        }
+        let Ok(response) = node.fence.clone().oneshot(request).await;
+        response
+    } else if method == ToSidecar::METHOD {
+        control::accept(node, request).await
+    } else if method == peers::METHOD {
+        peers::accept(node, request).await
+    } else if method.starts_with("/grpc.health.v1.Health/") {
+        health::respond(&node, request).await
+    } else if REFLECTION.contains(&method) {
+        node.service.clone().oneshot(request).await.unwrap_or_else(Status::into_http)
+    } else {
+        calls::respond(&node, request).await
+    }
+}

@@ -1,0 +1,68 @@
+//! Connections to a service in another process.
+
+use crate::{Body, NotSent};
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use quorate::transport::{
+    DialError, DialOptions, NodeAddress,
+    grpc::{Connection, dial, never_arrived},
+};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tonic::body::Body as GrpcBody;
+use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
+
+/// Maximum pause before the next attempt to connect.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+/// Maximum number of connections. Further calls wait for a stream.
+const CONNECTIONS_MAX: usize = 256;
+
+/// A service limits the streams of each connection, and open watches must not keep writes waiting. So there are as many as are needed.
+struct Pool {
+    address: NodeAddress,
+    options: DialOptions,
+    /// Each call in progress has a clone of its connection's `Arc`.
+    connections: Mutex<Vec<(Connection, Arc<()>)>>,
+}
+
+impl Pool {
+    fn with_room(&self) -> Result<(Connection, Arc<()>), DialError> {
+        let mut all = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_room = |(connection, calls): &&(Connection, Arc<()>)| {
+            Arc::strong_count(calls) <= connection.max_concurrent_streams() as usize
+        };
+        if let Some(found) = all.iter().find(has_room).or(all.get(CONNECTIONS_MAX - 1)) {
+            return Ok(found.clone());
+        }
+        let new = (dial(&self.address, None, self.options.clone())?, Arc::default());
+        all.push(new.clone());
+        Ok(new)
+    }
+
+    async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        let (connection, slot) = self.with_room().map_err(|error| NotSent(error.into()))?;
+        match connection.oneshot(request.map(GrpcBody::new)).await {
+            Ok(response) => Ok(response.map(|body| {
+                Body::new(body.map_err(move |status| {
+                    let _taken = &slot;
+                    status.into()
+                }))
+            })),
+            Err(status) if never_arrived(&status) => Err(NotSent(status.into()).into()),
+            Err(status) => Err(status.into()),
+        }
+    }
+}
+
+/// The service at this address, for [`Sidecar::open`](crate::Sidecar::open). Connects when it is needed, and must be called inside a
+/// tokio runtime.
+pub fn connect(
+    address: NodeAddress,
+) -> Result<BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>, DialError> {
+    let options = DialOptions { reconnect_pause_max: RECONNECT_PAUSE, ..DialOptions::default() };
+    let pool = Arc::new(Pool { address, options, connections: Mutex::default() });
+    pool.with_room()?;
+    Ok(BoxCloneSyncService::new(tower::service_fn(move |request| Arc::clone(&pool).call(request))))
+}

@@ -1,0 +1,225 @@
+//! What supervisors and routers have in common with sidecars, and how a supervisor responds to a sidecar's primary.
+//! `sidecar/README.md` has the protocol. It holds only within one version.
+
+mod control;
+mod report;
+
+pub use control::{Command, FromSidecar, Hello, Order, Reply, Request, RequestKind, ToSidecar};
+pub use report::{Condition, Finding, Report, Totals};
+
+use super::{
+    election::{ElectionFacts, SwitchoverRefusal, check_switchover},
+    epoch::{Epoch, Era, FactsVersion},
+    ids::{EpochLogId, RepositoryId, Storage, Voter},
+    quorum::{ReplicaSet, WriteQuorum},
+    settings::Settings,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The identity of a sidecar's epoch log begins with this. So the database knows which nodes are sidecars, also while they are down.
+pub const LOG_PREFIX: &str = "sidecar-";
+
+/// Metadata of a router's call: its [`Route`], as percent-encoded JSON.
+pub const ROUTE_KEY: &str = "quorate-route";
+/// Metadata of a write whose earlier attempt may have been applied: the milliseconds since its first attempt.
+pub const AGE_KEY: &str = "quorate-request-age";
+/// The number of those attempts that ended with [`Outcome::Crashed`].
+pub const CRASHES_KEY: &str = "quorate-request-crashes";
+/// Metadata of a sidecar's response: its [`Outcome`]. In the trailers if the sidecar has ended a stream.
+pub const OUTCOME_KEY: &str = "quorate-outcome";
+
+/// Whether the node with this epoch log is a sidecar.
+#[must_use]
+pub fn is_sidecar(log: &EpochLogId) -> bool {
+    log.as_str().starts_with(LOG_PREFIX)
+}
+
+/// What a sidecar tells the router about a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The response is the service's, and nothing is left to record.
+    Confirmed,
+    /// The attempt had no effect, and another may succeed.
+    Refused,
+    /// The attempt had no effect, and another would end the same way.
+    Invalid,
+    /// A write may have been applied: retry it under the same id.
+    Interrupted,
+    /// The same, because the service crashed during it.
+    Crashed,
+    /// An earlier attempt may have been applied, and no retry can tell.
+    Unknown,
+}
+
+impl Outcome {
+    /// The value of [`OUTCOME_KEY`].
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Outcome::Confirmed => "confirmed",
+            Outcome::Refused => "refused",
+            Outcome::Invalid => "invalid",
+            Outcome::Interrupted => "interrupted",
+            Outcome::Crashed => "crashed",
+            Outcome::Unknown => "unknown",
+        }
+    }
+
+    /// Reads such a value.
+    #[must_use]
+    pub fn of(value: &[u8]) -> Option<Self> {
+        use Outcome::{Confirmed, Crashed, Interrupted, Invalid, Refused, Unknown};
+        [Confirmed, Refused, Invalid, Interrupted, Crashed, Unknown]
+            .into_iter()
+            .find(|outcome| outcome.as_str().as_bytes() == value)
+    }
+}
+
+/// An election, as the database recorded it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The repository that has the path. The log of another one says nothing about the data.
+    pub repository: RepositoryId,
+    /// The fencing token.
+    pub epoch: Epoch,
+    /// `None`: the repository was removed under this epoch, which ends it.
+    pub primary: Option<Storage>,
+}
+
+impl Claim {
+    /// `None`: the repository has no primary.
+    #[must_use]
+    pub fn of(facts: &ElectionFacts) -> Option<Self> {
+        Some(Self { repository: facts.repository, epoch: facts.epoch?, primary: Some(facts.primary.clone()?) })
+    }
+
+    /// Whether it replaces the other one.
+    #[must_use]
+    pub fn is_after(&self, other: &Claim) -> bool {
+        (self.epoch, self.primary.is_none()) > (other.epoch, other.primary.is_none())
+    }
+}
+
+/// What a router or a copier has read from the database.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// The election.
+    pub claim: Claim,
+    /// Orders the routes of one election. Routes of one version differ if configurations do.
+    pub version: (Era, FactsVersion),
+    /// The nodes that receive writes.
+    pub hosts: BTreeSet<Storage>,
+    /// The write quorum.
+    pub copies: usize,
+    /// `router.copies`. `None`: the write quorum is a majority.
+    pub demanded: Option<u32>,
+}
+
+impl Route {
+    /// The route to a repository with these replicas.
+    #[must_use]
+    pub fn new(claim: Claim, version: (Era, FactsVersion), replicas: &ReplicaSet, quorum: WriteQuorum) -> Self {
+        let demanded = match quorum {
+            WriteQuorum::Majority => None,
+            WriteQuorum::AtLeast(copies) => Some(copies),
+        };
+        let (hosts, copies) = (replicas.hosts().cloned().collect(), replicas.needed(quorum) as usize);
+        Self { claim, version, hosts, copies, demanded }
+    }
+
+    /// What a primary goes on with after a call with the `other` route. `None`: nothing changes.
+    #[must_use]
+    pub fn updated(&self, other: Route) -> Option<Route> {
+        if other.version != self.version {
+            return (other.version > self.version).then_some(other);
+        }
+        // While a configuration is rolled out, routers take turns. Their hosts must not.
+        let is_known = other.hosts.is_subset(&self.hosts) && other.copies == self.copies;
+        (!is_known).then(|| Route { hosts: self.hosts.union(&other.hosts).cloned().collect(), ..other })
+    }
+}
+
+/// A place in the log. Two replicas at the same position have the same data. Later epochs sort last, then longer logs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position {
+    /// The epoch under which the last entry was written.
+    pub epoch: Epoch,
+    /// The number of entries.
+    pub index: u64,
+    /// A random number that the writing primary drew when it began. It writes no index twice under one number.
+    pub run: u64,
+}
+
+/// Why a replica's data may not be what its log says. It ends with an import. The gravest sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Doubt {
+    /// As primary it gave a response that a majority contradicted.
+    Outvoted,
+    /// Its response differed from the primary's, or an operator asked for a resync.
+    Diverged,
+    /// The service or the machine crashed at the wrong time: the data may have writes that the log lacks.
+    Uncertain,
+}
+
+/// What a replica has. The better source for the others sorts last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum State {
+    /// No log. The service may have data all the same, so two blank replicas are not equal.
+    Blank,
+    /// Every write that it has confirmed, but no position.
+    Doubtful(Doubt),
+    /// Exactly the writes up to this position.
+    At(Position),
+}
+
+impl State {
+    /// `None` unless it is certain.
+    #[must_use]
+    pub fn position(self) -> Option<Position> {
+        match self {
+            State::At(position) => Some(position),
+            State::Blank | State::Doubtful(_) => None,
+        }
+    }
+}
+
+/// The storage that is elected when a primary asks to hand over to `wanted`, which may be itself. Any other in-sync replica will do if
+/// `wanted` may not be primary: that one takes over by the same rules.
+#[must_use]
+pub fn successor(facts: &ElectionFacts, settings: &Settings, proposer: &Voter, wanted: &Storage) -> Option<Storage> {
+    let is_primary = |storage: &Storage| facts.primary.as_ref() == Some(storage);
+    match check_switchover(facts, settings, proposer, wanted) {
+        Ok(()) => Some(wanted.clone()),
+        Err(SwitchoverRefusal::Draining | SwitchoverRefusal::Unassigned) if is_primary(wanted) => Some(wanted.clone()),
+        Err(_) => {
+            let mut others = facts.replicas.iter().map(|replica| &replica.storage).filter(|other| !is_primary(other));
+            others.find(|other| check_switchover(facts, settings, proposer, other).is_ok()).cloned()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_primary_takes_the_latest_route_and_the_hosts_of_all_configurations() {
+        let route = |version, hosts: &str, copies| Route {
+            claim: Claim { repository: RepositoryId(1), epoch: "1.1".parse().unwrap(), primary: None },
+            version: (Era(1), FactsVersion(version)),
+            hosts: hosts.chars().map(|name| name.to_string().parse().unwrap()).collect(),
+            copies,
+            demanded: None,
+        };
+        for (other, expected) in [
+            (route(4, "abcde", 3), None),
+            (route(5, "ab", 2), None),
+            (route(5, "abd", 2), Some(route(5, "abcd", 2))),
+            (route(5, "abc", 1), Some(route(5, "abc", 1))),
+            (route(6, "a", 1), Some(route(6, "a", 1))),
+        ] {
+            assert_eq!(route(5, "abc", 2).updated(other), expected);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The supervisor's side of the sidecars' protocol (`sidecar/README.md`).
+//!
+//! A node is a sidecar if its recorded epoch log says so. `streams` keeps a control stream open to each, and `requests` does in the
+//! database what their primaries ask for. This file has what the supervisor itself asks of them.
+
+mod requests;
+mod streams;
+
+pub(super) use streams::Streams;
+
+use super::Supervisor;
+use crate::{
+    error::Error,
+    rules::{
+        election::{ElectionFacts, Target},
+        ids::{NodeId, RepositoryId, Storage, VirtualStorage},
+        quorum::WriteQuorum,
+        sidecar::{Claim, Command, Report, Route},
+    },
+};
+use futures_util::future::join_all;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::timeout;
+
+/// Maximum time for a verification, whose digests read all data of a repository.
+const VERIFICATION_MAX: Duration = Duration::from_secs(1_800);
+
+impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
+    /// Whether this node is a [sidecar](https://docs.rs/quorate-sidecar). Known from its first health check on, also while it is down.
+    #[must_use]
+    pub fn is_sidecar(&self, node: &NodeId) -> bool {
+        self.inner.shared.epoch_logs.is_of_sidecar(node)
+    }
+
+    /// Whether any configured node of this virtual storage is a sidecar.
+    #[must_use]
+    pub fn has_sidecars(&self, of: &VirtualStorage) -> bool {
+        self.inner.sidecars.any_in(of)
+    }
+
+    /// The last report of each sidecar, or why it has no control stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sidecar_reports(&self) -> BTreeMap<NodeId, Result<Report, String>> {
+        self.inner.sidecars.reports()
+    }
+
+    /// Has the sidecars of a repository compare the digests of their data at one position, while its writes pause. Returns when a
+    /// write quorum is equal. A replica that differs imports a snapshot; a primary that a majority contradicts is replaced first.
+    ///
+    /// Errors: [`Error::Unsupported`] without sidecars; [`Error::Sidecar`], as for a service without digests; those of
+    /// [`Supervisor::primary`].
+    pub async fn verify(&self, target: &Target) -> Result<(), Error> {
+        let verified = self.command_primary(target, Command::Verify);
+        timeout(VERIFICATION_MAX, verified).await.map_err(|_| Error::Timeout(VERIFICATION_MAX))?
+    }
+
+    /// Has the sidecar on this storage replace its replica by a snapshot. Returns once the primary knows; the import goes on by itself.
+    /// If the storage is the primary, another replica takes over. Errors: those of [`Supervisor::verify`].
+    pub async fn resync(&self, target: &Target, storage: &Storage) -> Result<(), Error> {
+        let facts = self.repository(target).await?.facts;
+        let limit = self.inner.request_timeout;
+        let ordered = async {
+            self.command(&facts, storage, Command::Resync).await?;
+            self.command_primary(target, Command::Confirm).await
+        };
+        timeout(limit, ordered).await.map_err(|_| Error::Timeout(limit))?
+    }
+
+    /// Repeats the command if it has led to another primary.
+    async fn command_primary(&self, target: &Target, command: fn(Route) -> Command) -> Result<(), Error> {
+        loop {
+            let primary = self.primary(target).await?;
+            let facts = self.repository(target).await?.facts;
+            let storage = facts.primary.as_ref().unwrap_or(&primary.storage);
+            let done = self.command(&facts, storage, command(self.route_of(&facts).await?)).await;
+            let is_refused = matches!(done, Err(Error::Sidecar { .. }));
+            let later = facts.epoch.and_then(|epoch| epoch.next()).filter(|_| is_refused);
+            if later.is_none() || self.await_primary(target, later, Duration::from_secs(1)).await.is_err() {
+                return done;
+            }
+        }
+    }
+
+    /// Returns when the database may record this replica as up to date under the claim. Nothing else may make it so.
+    pub(super) async fn catch_up(&self, claim: Option<Claim>, storage: &Storage) -> Result<(), Error> {
+        let claim = claim.ok_or(Error::NoPrimary)?;
+        let facts = self.repository(&Target::Id(claim.repository)).await?.facts;
+        let route = Route { claim, ..self.route_of(&facts).await? };
+        let is_sidecar =
+            |storage| self.is_sidecar(&NodeId::new(facts.virtual_storage.clone(), Storage::clone(storage)));
+        if !route.claim.primary.iter().chain([storage]).all(is_sidecar) {
+            return Err(Error::Unsupported("sidecars and other nodes cannot replicate to each other"));
+        }
+        self.command(&facts, storage, Command::CatchUp(route)).await
+    }
+
+    /// `None`: its primary is no sidecar. Reads nothing in a cluster without sidecars.
+    pub(super) async fn facts_of_sidecars(&self, repository: RepositoryId) -> Result<Option<ElectionFacts>, Error> {
+        if !self.nodes().iter().any(|node| self.is_sidecar(node.node())) {
+            return Ok(None);
+        }
+        let facts = self.repository(&Target::Id(repository)).await?.facts;
+        let primary = facts.primary.clone().map(|primary| NodeId::new(facts.virtual_storage.clone(), primary));
+        Ok(primary.is_some_and(|primary| self.is_sidecar(&primary)).then_some(facts))
+    }
+
+    /// Tells the sidecars that a repository was removed: no write passes the database that could notice. Fails unless the primary has
+    /// stored that, which is the only replica that every write needs.
+    pub(super) async fn fence_removed(&self, facts: &ElectionFacts, claim: Claim) -> Result<(), Error> {
+        let (removed, limit) = (Claim { primary: None, ..claim.clone() }, self.inner.request_timeout);
+        let fence = async |storage: &Storage| {
+            let fenced = timeout(limit, self.command(facts, storage, Command::Fence(removed.clone()))).await;
+            let is_needed = claim.primary.as_ref() == Some(storage);
+            if is_needed { fenced.map_err(|_| Error::Timeout(limit))? } else { Ok(()) }
+        };
+        join_all(facts.replicas.iter().map(|replica| fence(&replica.storage))).await.into_iter().collect()
+    }
+
+    pub(super) async fn command(&self, of: &ElectionFacts, at: &Storage, command: Command) -> Result<(), Error> {
+        let node = NodeId::new(of.virtual_storage.clone(), at.clone());
+        if !self.is_sidecar(&node) {
+            return Err(Error::Unsupported("this needs a node that is a sidecar"));
+        }
+        let done = self.inner.sidecars.command(&node, of.relative_path.as_str(), command).await;
+        done.map_err(|why| Error::Sidecar { storage: at.clone(), why })
+    }
+
+    /// The route that the strictest router would send.
+    async fn route_of(&self, facts: &ElectionFacts) -> Result<Route, Error> {
+        let (claim, replicas) = (Claim::of(facts).ok_or(Error::NoPrimary)?, self.replica_set(facts));
+        let demands = self.write_demands().await?.routers.into_values().flatten();
+        let quorum = demands.max_by_key(|quorum| replicas.needed(*quorum)).unwrap_or(WriteQuorum::Majority);
+        Ok(Route::new(claim, (facts.era, facts.facts_version), &replicas, quorum))
+    }
+}

@@ -1,0 +1,96 @@
+//! Does in the database what the primary of a sidecar asks for.
+
+use crate::{
+    error::Error,
+    rules::{
+        cache::Freshness,
+        election::{ElectionFacts, FailedWrites, Primary, Target, WriteFailure},
+        ids::{NodeId, Storage},
+        sidecar::{Claim, Order, Reply, Request, RequestKind, successor},
+    },
+    supervisor::{Supervisor, Written, removal::LOST, switchover::Occasion},
+};
+use std::{collections::BTreeSet, time::Duration};
+
+impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
+    /// Returns what the sidecar is told.
+    pub(super) async fn carry_out(&self, node: &NodeId, path: &str, request: Request) -> Result<Option<Order>, Error> {
+        let Request { claim, id, kind } = request;
+        self.ensure_database_current()?;
+        let target = Target::Id(claim.repository);
+        let read = self.repository(&target).await?;
+        let facts = &read.facts;
+        if (&facts.virtual_storage, facts.relative_path.as_str()) != (&node.virtual_storage, path) {
+            return Err(Error::RepositoryNotFound);
+        }
+        if Claim::of(facts).as_ref() != Some(&claim) || !facts.up_to_date().contains(&node.storage) {
+            return self.later_election(&claim).await;
+        }
+        let primary = facts.led_by(node.storage.clone(), Some(claim.epoch));
+        match kind {
+            RequestKind::InSync => {
+                let reply = Reply::InSync(facts.generation.unwrap_or(LOST), facts.up_to_date());
+                return Ok(Some(Order::Reply(id, reply)));
+            }
+            RequestKind::Acknowledge(applied, copies) => {
+                return Ok(Some(Order::Reply(id, self.change_in_sync(primary, applied, copies).await?)));
+            }
+            RequestKind::Import { replica, replaces } => {
+                if self.replica_set(facts).hosts().any(|host| *host == replica) {
+                    let replica = NodeId::new(node.virtual_storage.clone(), replica);
+                    self.inner.sidecars.order(&replica, path, Order::Import(claim, replaces));
+                }
+                return Ok(None);
+            }
+            RequestKind::HandOver(wanted) => {
+                let proposer = self.voter().ok_or(Error::Stopped)?;
+                let to = successor(facts, &read.settings.settings, &proposer, &wanted).ok_or(Error::NoPrimary)?;
+                let occasion = Occasion { why: "handed_over", drains: false, renews: true };
+                self.change_primary(read, &to, primary.epoch, occasion).await?;
+            }
+            RequestKind::Isolated => {
+                let lasting = Duration::from_secs(1);
+                let failed = FailedWrites { failure: WriteFailure::Replication, count: 1, lasting };
+                if self.replace_failing_primary(&primary, failed).await?.is_none() {
+                    return Ok(None);
+                }
+            }
+            RequestKind::Lost => {
+                self.generation_set(claim.repository, primary.fence().as_ref(), &node.storage, LOST).await?;
+            }
+        }
+        self.later_election(&claim).await
+    }
+
+    /// Holds the election if it is due. The old primary's calls wait until it hears of it.
+    async fn later_election(&self, known: &Claim) -> Result<Option<Order>, Error> {
+        let found = self.lookup(&Target::Id(known.repository), Freshness::Latest).await?;
+        let epoch = found.epoch.filter(|epoch| *epoch > known.epoch).ok_or(Error::NoPrimary)?;
+        Ok(Some(Order::Fence(Claim { repository: known.repository, epoch, primary: Some(found.storage.clone()) })))
+    }
+
+    /// The sidecars themselves record the new generation on their disks.
+    async fn change_in_sync(
+        &self,
+        primary: Primary,
+        applied: BTreeSet<Storage>,
+        copies: Option<u32>,
+    ) -> Result<Reply, Error> {
+        let write = Written { primary, applied, copies };
+        let stored = self.applied(&write)?;
+        let done = self.store_writes(std::slice::from_ref(&stored)).await?.pop().unwrap_or(Err(Error::Contended));
+        if matches!(done, Err(Error::TooFewCopies { .. })) {
+            self.restore_write_quorum(&write.primary);
+        }
+        let generation = done?.generation;
+        self.read_elsewhere(&write);
+        // A replica that has reached this generation since has joined the primary after it asked, and stays a member anyway.
+        let facts: ElectionFacts = self.repository(&Target::Id(stored.repository)).await?.facts;
+        let having = facts.replicas.iter().filter(|replica| replica.generation >= generation);
+        let in_sync: BTreeSet<Storage> = having.map(|replica| replica.storage.clone()).collect();
+        if !in_sync.contains(&write.primary.storage) {
+            return Err(Error::Contended);
+        }
+        Ok(Reply::Acknowledged { generation, in_sync, copies: self.replica_set(&facts).needed(copies.into()) as usize })
+    }
+}

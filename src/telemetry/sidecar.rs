@@ -1,0 +1,37 @@
+//! Log lines and metrics about sidecars.
+
+use super::{Meter, metrics, recorder::names};
+use crate::rules::{ids::NodeId, sidecar::Totals};
+use std::fmt::Display;
+use tracing::{debug, info};
+
+/// Logs the end of a stream that has worked.
+pub(crate) fn control_stream_ended(node: &NodeId, why: &str) {
+    info!(virtual_storage = %node.virtual_storage, storage = %node.storage, why, "a sidecar's control stream has ended");
+}
+
+/// The sidecar asks again.
+pub(crate) fn sidecar_request_failed(node: &NodeId, relative_path: &str, error: &dyn Display) {
+    debug!(storage = %node.storage, relative_path, %error, "a sidecar's request was not carried out");
+}
+
+impl Meter {
+    /// Updates what a sidecar has reported. `None`: it does not report.
+    pub(crate) fn sidecar(&self, node: &NodeId, totals: Option<&Totals>) {
+        let Some(to) = self.recorder() else { return };
+        let Totals { lag_writes, lag_bytes, imports, import_bytes, diverged } = totals.copied().unwrap_or_default();
+        for (metric, value) in [
+            (&metrics::SIDECAR_LAG_WRITES, lag_writes),
+            (&metrics::SIDECAR_LAG_BYTES, lag_bytes),
+            (&metrics::SIDECAR_IMPORTS, imports),
+            (&metrics::SIDECAR_IMPORT_BYTES, import_bytes),
+            (&metrics::SIDECAR_DIVERGED, diverged),
+        ] {
+            match totals {
+                // Exact up to 2⁵³.
+                Some(_) => to.set(metric, &names(node), value as f64),
+                None => to.forget(metric, &names(node)),
+            }
+        }
+    }
+}
