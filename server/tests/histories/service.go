@@ -1,0 +1,287 @@
+package main
+
+// The service under test: a plain gRPC server that keeps a journal and a register for each repository. Its own messages are JSON in a
+// BytesValue, and those of the snapshot methods have the wire format of wrappers, so nothing has to be generated.
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math/rand/v2"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// The methods. Each reports the state that it found, and no write is idempotent.
+const (
+	get      = "Get"
+	list     = "List"   // streams the journal
+	appendTo = "Append" // adds a value to the journal
+	upload   = "Upload" // adds a stream of values, all or none
+	swap     = "Swap"   // adds a value and sets the register to it, or fails if that does not hold Old
+
+	methods   = "/histories.Journals/"
+	snapshots = "/quorate.snapshot.v1.Snapshots/"
+	// mismatch begins the message of Swap's error. The state follows.
+	mismatch = "the register differs: "
+)
+
+// A state sums a repository up.
+type state struct {
+	Length   int
+	Hash     uint64 // of the journal
+	Register int
+}
+
+func (s state) with(values ...int) state {
+	for _, value := range values {
+		s.Length, s.Hash = s.Length+1, s.Hash*1_000_003+uint64(value)
+	}
+	return s
+}
+
+type request struct {
+	Value, Old int
+	Padding    string `json:",omitempty"`
+}
+
+type reply struct {
+	Found  state
+	Values []int `json:",omitempty"`
+	// Node is set by reads only: the responses of writes must be equal on all replicas.
+	Node string `json:",omitempty"`
+}
+
+// A repository is the content of one file.
+type repository struct {
+	Journal  []int
+	Register int
+	// Stamp depends on the time and the seed of every write, which must be equal on all replicas.
+	Stamp []byte
+}
+
+func (r repository) state() state { return state{Register: r.Register}.with(r.Journal...) }
+
+type stream interface {
+	SendMsg(any) error
+	RecvMsg(any) error
+}
+
+func encode(value any) []byte {
+	text, err := json.Marshal(value)
+	if err != nil {
+		panic(err)
+	}
+	return text
+}
+
+func send(s stream, value any) error { return s.SendMsg(wrapperspb.Bytes(encode(value))) }
+
+// receiveAll reads a stream to its end.
+func receiveAll[T any](s stream) (all []T, err error) {
+	for {
+		var message wrapperspb.BytesValue
+		var one T
+		if err := s.RecvMsg(&message); err == io.EOF {
+			return all, nil
+		} else if err != nil {
+			return nil, err
+		}
+		if err := json.Unmarshal(message.Value, &one); err != nil {
+			return nil, status.Error(codes.DataLoss, err.Error())
+		}
+		all = append(all, one)
+	}
+}
+
+// A disk is the folder of a node's repositories.
+type disk string
+
+func (d disk) file(path string) string { return filepath.Join(string(d), url.PathEscape(path)+".json") }
+
+func (d disk) load(path string) (r repository, err error) {
+	text, err := os.ReadFile(d.file(path))
+	if errors.Is(err, fs.ErrNotExist) {
+		return r, nil
+	} else if err == nil {
+		err = json.Unmarshal(text, &r)
+	}
+	return r, err
+}
+
+// store needs no fsync, because no fault loses the page cache. Its pauses let faults fall before and after the commit.
+func (d disk) store(ctx context.Context, path string, content []byte) error {
+	time.Sleep(rand.N(2 * time.Millisecond))
+	if err := errors.Join(os.WriteFile(d.file(path)+".new", content, 0o600), ctx.Err()); err != nil {
+		return err
+	}
+	defer time.Sleep(rand.N(2 * time.Millisecond))
+	return os.Rename(d.file(path)+".new", d.file(path))
+}
+
+type service struct {
+	name string
+	disk
+	locks sync.Map // by path. Reads take none, so they see a write before it has returned.
+}
+
+func (s *service) lock(path string) (unlock func()) {
+	lock, _ := s.locks.LoadOrStore(path, new(sync.Mutex))
+	lock.(*sync.Mutex).Lock()
+	return lock.(*sync.Mutex).Unlock
+}
+
+func header(call grpc.ServerStream, key string) string {
+	return strings.Join(metadata.ValueFromIncomingContext(call.Context(), key), ",")
+}
+
+func (s *service) handle(_ any, call grpc.ServerStream) error {
+	method, _ := grpc.MethodFromServerStream(call)
+	switch method {
+	case methods + get, methods + list:
+		return s.read(call, method == methods+list)
+	case methods + appendTo, methods + upload, methods + swap:
+		return s.write(call, method == methods+swap)
+	case snapshots + "Import":
+		return s.importSnapshot(call)
+	case snapshots + "Export", snapshots + "Digest", snapshots + "Remove":
+		return s.snapshot(call, strings.TrimPrefix(method, snapshots))
+	}
+	return status.Error(codes.Unimplemented, method)
+}
+
+func (s *service) read(call grpc.ServerStream, withJournal bool) error {
+	r, err := s.load(header(call, "quorate-path"))
+	if err != nil {
+		return err
+	}
+	if !withJournal {
+		return send(call, reply{Found: r.state(), Node: s.name})
+	}
+	for values := range slices.Chunk(r.Journal, len(r.Journal)/4+1) {
+		if err := send(call, reply{Values: values}); err != nil {
+			return err
+		}
+		time.Sleep(time.Millisecond)
+	}
+	return send(call, reply{Found: state{Register: r.Register}, Node: s.name})
+}
+
+func (s *service) write(call grpc.ServerStream, isSwap bool) error {
+	requests, err := receiveAll[request](call)
+	if err != nil {
+		return err
+	}
+	path := header(call, "quorate-path")
+	defer s.lock(path)()
+	r, err := s.load(path)
+	if err != nil {
+		return err
+	}
+	found := r.state()
+	for _, in := range requests {
+		if isSwap && in.Old != r.Register {
+			return status.Error(codes.FailedPrecondition, mismatch+string(encode(found)))
+		} else if isSwap {
+			r.Register = in.Value
+		}
+		r.Journal = append(r.Journal, in.Value)
+	}
+	stamp := sha256.Sum256(fmt.Append(r.Stamp, header(call, "quorate-time"), header(call, "quorate-seed")))
+	r.Stamp = stamp[:]
+	if err := s.store(call.Context(), path, encode(r)); err != nil {
+		return err
+	}
+	return send(call, reply{Found: found})
+}
+
+func (s *service) snapshot(call grpc.ServerStream, method string) error {
+	var path wrapperspb.StringValue
+	if err := call.RecvMsg(&path); err != nil {
+		return err
+	}
+	r, err := s.load(path.Value)
+	if err != nil {
+		return err
+	}
+	switch method {
+	case "Digest":
+		digest := sha256.Sum256(encode(r))
+		return call.SendMsg(wrapperspb.Bytes(digest[:]))
+	case "Remove":
+		defer s.lock(path.Value)()
+		if err := os.RemoveAll(s.file(path.Value)); err != nil {
+			return err
+		}
+		return call.SendMsg(new(emptypb.Empty))
+	}
+	// Slowly, so that writes and faults fall into the transfer.
+	content := encode(r)
+	for piece := range slices.Chunk(content, len(content)/4+1) {
+		if err := call.SendMsg(wrapperspb.Bytes(piece)); err != nil {
+			return err
+		}
+		time.Sleep(rand.N(50 * time.Millisecond))
+	}
+	return nil
+}
+
+func (s *service) importSnapshot(call grpc.ServerStream) error {
+	var path wrapperspb.StringValue
+	var content []byte
+	for isLast := false; !isLast; {
+		if err := call.RecvMsg(&path); err != nil {
+			return err
+		}
+		for rest := []byte(path.ProtoReflect().GetUnknown()); len(rest) > 0; {
+			number, _, length := protowire.ConsumeField(rest)
+			_, _, tag := protowire.ConsumeTag(rest)
+			switch number {
+			case 2:
+				data, _ := protowire.ConsumeBytes(rest[tag:])
+				content = append(content, data...)
+			case 3:
+				isLast = rest[tag] != 0
+			}
+			rest = rest[length:]
+		}
+	}
+	defer s.lock(path.Value)()
+	if err := s.store(call.Context(), path.Value, content); err != nil {
+		return err
+	}
+	return call.SendMsg(new(emptypb.Empty))
+}
+
+// serve runs the service of a node, whose folder has that node's name, until a signal ends it.
+func serve(folder string) error {
+	s := &service{name: filepath.Base(folder), disk: disk(folder)}
+	_ = os.Remove(folder + ".sock")
+	listener, err := net.Listen("unix", folder+".sock")
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(folder+".pid", []byte(strconv.Itoa(os.Getpid())), 0o600); err != nil {
+		return err
+	}
+	return grpc.NewServer(grpc.UnknownServiceHandler(s.handle)).Serve(listener)
+}
