@@ -1,0 +1,187 @@
+"""For the drills: PostgreSQL, three supervisors with routers and three sidecars, on loopback."""
+
+import json
+import os
+import secrets
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+import time
+from contextlib import closing, suppress
+from pathlib import Path
+
+from grpc_tools import protoc
+
+HERE = Path(__file__).resolve().parent
+NODES = ["g1", "g2", "g3"]
+TENANT = "tenant-7"
+
+
+class Failure(Exception):
+    """A promise was broken."""
+
+
+def wait(what, condition, seconds=180):
+    """Return the seconds until the condition holds."""
+    start = time.monotonic()
+    while not condition():
+        if time.monotonic() - start > seconds:
+            raise Failure(f"waited {seconds} s until {what}")
+        time.sleep(0.1)
+    return time.monotonic() - start
+
+
+def generate(folder):
+    """Make the generated modules importable."""
+    snapshot = HERE.parents[1] / "proto/quorate/snapshot/v1"
+    outputs = [f"--python_out={folder}", f"--grpc_python_out={folder}"]
+    if protoc.main(["protoc", f"-I{HERE}", f"-I{snapshot}", *outputs, "notes.proto", "snapshot.proto"]):
+        sys.exit("protoc has failed")
+    sys.path.append(str(folder))
+
+
+class Cluster:
+    """Uses the ports from `port` to `port + 23`."""
+
+    def __init__(self, program, folder, port, commands):
+        self.program, self.folder, self.port, self.commands = program, folder, port, commands
+        self.processes = {}
+        self.routers = [f"127.0.0.1:{port + 10 + i}" for i in (1, 2, 3)]
+        self.addresses = {node: f"127.0.0.1:{port + 20 + i}" for i, node in enumerate(NODES, 1)}
+        self.authorization = "Bearer " + secrets.token_hex()
+        self.environment = os.environ | {
+            "PYTHONPATH": str(folder),
+            "NOTES_TOKEN": self.authorization.split()[1],
+            "QUORATE_SERVER": str(folder / "s1.sock"),
+        }
+        (folder / "authorization").write_text(self.authorization)
+        (folder / "token").write_text(secrets.token_hex())
+        (folder / "import").write_text(f'echo >> "$NODE/imports"; exec {sys.executable} {HERE}/commands.py import "$1"')
+
+    def start(self):
+        self.folder.chmod(0o711)
+        (self.folder / "postgres").mkdir()
+        if os.geteuid() == 0:
+            shutil.chown(self.folder / "postgres", "postgres")
+        self.postgres("initdb", "--auth=trust", "--username=quorate", "--no-sync")
+        self.start_database()
+        for node in NODES:
+            self.start_node(node)
+        token = (self.folder / "token").read_text()
+        nodes = (f'{{ storage = "{n}", address = "tcp://{a}", token = "{token}" }}' for n, a in self.addresses.items())
+        storage = f'[[virtual_storage]]\nname = "default"\nnode = [{", ".join(nodes)}]'
+        for i, router in enumerate(self.routers, 1):
+            config = self.folder / f"s{i}.toml"
+            config.write_text(f"""
+                name = "s{i}"
+                database.url = "postgres://quorate@127.0.0.1:{self.port}/postgres"
+                consensus.expected_supervisors = 3
+                server.socket = "{self.folder}/s{i}.sock"
+                router = {{ listen = "{router}", path_key = "x-tenant", reads = ["/notes.v1.Notes/Export"] }}
+                {storage}
+            """)
+            self.spawn(f"s{i}", ["serve", "--config", config])
+        wait("the cluster is healthy", lambda: self.run("check").returncode == 0, 60)
+
+    def stop(self):
+        for process in self.processes.values():
+            with suppress(ProcessLookupError):
+                if process.poll() is None:
+                    os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+        if (self.folder / "postgres/postmaster.pid").exists():
+            self.stop_database()
+        for node in NODES:
+            if self.disk(node).is_mount():
+                subprocess.run(["umount", "--lazy", self.disk(node)], check=True)
+
+    def postgres(self, program, *arguments):
+        programs = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: float(path.parent.name))
+        command = [programs / program, "-D", self.folder / "postgres", *arguments]
+        user = "postgres" if os.geteuid() == 0 else None
+        subprocess.run(command, user=user, cwd="/", check=True, stdout=subprocess.DEVNULL)
+
+    def start_database(self):
+        options = f"-p {self.port} -h 127.0.0.1 -k {self.folder}/postgres"
+        self.postgres("pg_ctl", "start", "-l", self.folder / "postgres/log", "-o", options)
+
+    def stop_database(self):
+        self.postgres("pg_ctl", "stop", "-m", "immediate")
+
+    def spawn(self, name, arguments, **environment):
+        with (self.folder / f"{name}.log").open("a") as log:
+            self.processes[name] = subprocess.Popen(
+                [self.program, *arguments],
+                stdout=log,
+                stderr=log,
+                env=self.environment | environment,
+                start_new_session=True,
+            )
+
+    def disk(self, node):
+        """The directory with both the service's data and the sidecar's log."""
+        return self.folder / node / "disk"
+
+    def file(self, node):
+        return self.disk(node) / f"notes/{TENANT}.db"
+
+    def sidecar_arguments(self, node):
+        data, socket = self.file(node).parent, f"unix://{self.folder / node}/notes.sock"
+        flags = {
+            "name": node,
+            "listen": self.addresses[node],
+            "data": self.disk(node) / "quorate",
+            "service": socket,
+            "node-token-file": self.folder / "token",
+            "authorization-file": self.folder / "authorization",
+        }
+        service = [sys.executable, HERE / "faulty.py", "--listen", socket, "--data", data]
+        if self.commands:
+            flags |= {c: f"{sys.executable} {HERE}/commands.py {c} {data}" for c in ("export", "remove", "digest")}
+            flags["import"] = f"sh {self.folder}/import {data}"
+            service.append("--no-snapshots")
+        return ["sidecar", *(f"--{key}={value}" for key, value in flags.items()), "--", *service]
+
+    def start_node(self, node):
+        self.disk(node).mkdir(parents=True, exist_ok=True)
+        self.spawn(node, self.sidecar_arguments(node), NODE=str(self.folder / node))
+
+    def stop_node(self, node):
+        self.processes[node].terminate()
+        self.processes[node].wait(90)
+
+    def pid(self, node, which):
+        return self.processes[node].pid if which == "sidecar" else int((self.folder / node / "pid").read_text())
+
+    def imports(self):
+        """How many imports have begun, on all nodes."""
+        return sum(file.stat().st_size for file in self.folder.glob("g?/imports"))
+
+    def run(self, *arguments):
+        return subprocess.run([self.program, *arguments], env=self.environment, capture_output=True, text=True)
+
+    def explain(self):
+        return json.loads(self.run("explain", TENANT, "-o", "json").stdout or "{}").get("data", {})
+
+    def primary(self):
+        return self.explain()["primary"]
+
+    def replica(self):
+        primary = self.primary()
+        return next(node for node in NODES if node != primary)
+
+    def in_sync(self):
+        return self.explain().get("availability", {}).get("copies") == len(NODES)
+
+    def healthy(self, node):
+        return any(r["storage"] == node and r["verdict"] == "healthy" for r in self.explain().get("replicas", []))
+
+    def status(self, node):
+        """The lines of `status` that name the node."""
+        return [" ".join(line.split()) for line in self.run("status").stdout.splitlines() if node in line]
+
+    def query(self, node, statement):
+        with closing(sqlite3.connect(f"file:{self.file(node)}?mode=rw", uri=True, timeout=60)) as db, db:
+            return db.execute(statement).fetchall()
