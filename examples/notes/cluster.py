@@ -1,10 +1,12 @@
 """For the drills: PostgreSQL, three supervisors with routers and three sidecars, on loopback."""
 
+import http.client
 import json
 import os
 import secrets
 import shutil
 import signal
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -128,16 +130,16 @@ class Cluster:
         return self.disk(node) / f"notes/{TENANT}.db"
 
     def sidecar_arguments(self, node):
-        data, socket = self.file(node).parent, f"unix://{self.folder / node}/notes.sock"
+        data, address = self.file(node).parent, f"unix://{self.folder / node}/notes.sock"
         flags = {
             "name": node,
             "listen": self.addresses[node],
             "data": self.disk(node) / "quorate",
-            "service": socket,
+            "service": address,
             "node-token-file": self.folder / "token",
             "authorization-file": self.folder / "authorization",
         }
-        service = [sys.executable, HERE / "faulty.py", "--listen", socket, "--data", data]
+        service = [sys.executable, HERE / "faulty.py", "--listen", address, "--data", data]
         if self.commands:
             flags |= {c: f"{sys.executable} {HERE}/commands.py {c} {data}" for c in ("export", "remove", "digest")}
             flags["import"] = f"sh {self.folder}/import {data}"
@@ -163,7 +165,12 @@ class Cluster:
         return subprocess.run([self.program, *arguments], env=self.environment, capture_output=True, text=True)
 
     def explain(self):
-        return json.loads(self.run("explain", TENANT, "-o", "json").stdout or "{}").get("data", {})
+        """Ask the HTTP API, because a process for each poll would disturb the measurement."""
+        with closing(http.client.HTTPConnection("localhost")) as connection:
+            connection.sock = socket.socket(socket.AF_UNIX)
+            connection.sock.connect(self.environment["QUORATE_SERVER"])
+            connection.request("GET", f"/api/v1/explain?path={TENANT}")
+            return json.load(connection.getresponse()).get("data", {})
 
     def primary(self):
         return self.explain()["primary"]

@@ -75,7 +75,20 @@ class Client:
 class Drills:
     """Each method in `NAMES` is a drill, which yields its figures."""
 
-    NAMES = ("existing", "restart", "rolling", "kill", "empty", "database", "large", "slow", "full", "deleted", "clock")
+    NAMES = (
+        "existing",
+        "restart",
+        "rolling",
+        "kill",
+        "empty",
+        "database",
+        "large",
+        "slow",
+        "full",
+        "deleted",
+        "clock",
+        "outvoted",
+    )
 
     def __init__(self, cluster, given):
         self.cluster, self.given, self.client = cluster, given, Client(cluster)
@@ -133,13 +146,14 @@ class Drills:
         yield f"in sync {self.settle():.1f} s after its process was started"
 
     def rolling(self):
-        for _ in range(2):  # In the second round each primary has been restarted before.
+        for _ in range(2):
             for node in NODES:
+                role, start = "primary" if node == self.cluster.primary() else "replica", time.monotonic()
                 self.cluster.stop_node(node)
                 self.cluster.start_node(node)
                 wait(f"{node} is healthy", lambda node=node: self.cluster.healthy(node))
                 self.settle()
-        yield "each node twice"
+                yield f"the {role} {node}: {self.client.latency(start)}"
 
     def kill(self):
         for which, during in itertools.product(("service", "sidecar"), (False, True)):
@@ -243,7 +257,7 @@ class Drills:
 
     def repaired(self, node):
         def equal():
-            with self.client.turn:
+            with self.client.turn:  # Holds the client up, but only once the replica counts as in sync.
                 return not self.difference(node)
 
         return wait(f"{node} is repaired", lambda: self.cluster.in_sync() and equal())
@@ -258,15 +272,19 @@ class Drills:
         yield f"repaired {self.repaired(node):.1f} s later"
         yield self.named(node, before)
 
+    def own_clock(self, node):
+        before, switch = self.cluster.status(node), self.cluster.folder / node / "clock"
+        switch.touch()
+        self.client.write("clock")
+        switch.unlink()
+        yield f"on {node}: all equal after {sum(map(self.repaired, NODES)):.1f} s"
+        yield self.named(node, before)
+
     def clock(self):
-        for role in ("replica", "primary"):
-            node = getattr(self.cluster, role)()
-            before, switch = self.cluster.status(node), self.cluster.folder / node / "clock"
-            switch.touch()
-            self.client.write("clock")
-            switch.unlink()
-            yield f"on the {role} {node}: all equal after {sum(map(self.repaired, NODES)):.1f} s"
-            yield self.named(node, before)
+        yield from self.own_clock(self.cluster.replica())
+
+    def outvoted(self):
+        yield from self.own_clock(self.cluster.primary())
 
     def run(self, name):
         """Return whether the drill has passed."""
