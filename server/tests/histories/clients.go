@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -115,6 +116,8 @@ func (o *op) attempt(ctx context.Context, conn *grpc.ClientConn, limit time.Dura
 		}
 		o.Outcome, o.Reason, o.reply = ok, "", replies[len(replies)-1]
 		o.Found, o.reply.Values = o.reply.Found.with(journal...), journal
+	case s.Code() == codes.Unavailable && conn.GetState() != connectivity.Ready:
+		o.Reason = "RouterDown"
 	case isMismatch && s.Code() == codes.FailedPrecondition && json.Unmarshal([]byte(found), &o.Found) == nil:
 		o.Outcome, o.Reason, o.Error = rejected, "", ""
 	}

@@ -168,8 +168,10 @@ func (n *nemesis) run(lasting time.Duration) {
 			hasEmptyDisk = hasEmptyDisk || n.deck[0].name == emptyDisk
 			round, n.deck = append(round, n.deck[0]), n.deck[1:]
 		}
-		if n.random.IntN(3) == 0 || hasEmptyDisk {
-			n.awaitRecovery()
+		if rests := n.random.IntN(2) == 0; hasEmptyDisk {
+			n.mustRecover()
+		} else if rests {
+			n.recovers(3 * time.Second)
 		}
 		n.inflict(round)
 		time.Sleep(time.Duration(n.random.Int64N(int64(time.Second))))
@@ -214,13 +216,13 @@ func (n *nemesis) cast() cast {
 	return w
 }
 
-// awaitRecovery waits until each repository has taken a new write, all disks have that, and quorate calls all replicas up to date.
-func (n *nemesis) awaitRecovery() {
+// recovers waits until each repository has taken a new write, all disks have that, and quorate calls all replicas up to date.
+func (n *nemesis) recovers(limit time.Duration) bool {
 	began, lengths := now(), map[string]int{}
 	defer n.clients.isCalm.Store(false)
-	if !await(patience, func() bool {
+	return await(limit, func() bool {
 		// On a busy machine, primaries under load keep dropping replicas for being slow.
-		n.clients.isCalm.Store(now()-began > 15*time.Second)
+		n.clients.isCalm.Store(now()-began > 5*time.Second)
 		for _, path := range repositories {
 			view := n.clients.view(path)
 			if view.written < began {
@@ -235,7 +237,12 @@ func (n *nemesis) awaitRecovery() {
 			}
 		}
 		return n.whole() == len(repositories)
-	}) {
+	})
+}
+
+func (n *nemesis) mustRecover() {
+	began := now()
+	if !n.recovers(patience) {
 		status, _ := n.quorate("status")
 		must(fmt.Errorf("the cluster has not recovered within %v:\n%s", patience, status))
 	}

@@ -101,10 +101,10 @@ func main() {
 	n := &nemesis{cluster: c, random: rand.New(rand.NewPCG(*seed, 0)), chosen: chooseFaults(*names)}
 	c.boot()
 	n.clients = startClients(*seed, create("history.txt"))
-	n.awaitRecovery()
+	n.mustRecover()
 	begin := now()
 	n.run(time.Duration(*seconds) * time.Second)
-	n.awaitRecovery()
+	n.mustRecover()
 	end := now()
 	n.clients.stop()
 
