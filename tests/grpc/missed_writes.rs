@@ -51,6 +51,28 @@ async fn a_missed_write_is_recorded_although_the_primary_has_changed_since() {
 }
 
 #[actix::test]
+async fn a_missed_write_is_recovered_behind_the_records_of_many_repositories_that_the_backup_lacks() {
+    let (nodes, store, backup, one, written) = acknowledged_until(StoreOp::GenerationIncrement).await;
+    store.release(StoreOp::GenerationIncrement);
+    written.await.unwrap().unwrap();
+    for at in (0..25).map(|number| format!("new {number}")) {
+        create(&one, &at, Some("g1")).await;
+        let primary = one.primary(&path(&at)).await.unwrap();
+        for node in &nodes {
+            node.hears(&primary).await;
+        }
+        one.acknowledge(&primary, &["g1", "g2"].map(|name| name.parse().unwrap()).into()).await.unwrap();
+    }
+    one.stop().await;
+
+    store.restore(&backup);
+    store.replace_database();
+    let two = start("s1", &nodes, store).await;
+    g3_is_outdated(&two).await;
+    two.stop().await;
+}
+
+#[actix::test]
 async fn a_missed_write_is_no_success_if_the_database_fails_before_nodes_have_recorded_it() {
     let (_nodes, store, _, one, written) = acknowledged_until(StoreOp::GenerationIncrement).await;
     store.fail(Some(StoreOp::ElectionFacts), StoreErrorKind::ConnectionLost);

@@ -221,9 +221,10 @@ impl Comparison {
             let listed = self.within(StoreOp::RepositoriesListed, store.repositories_listed(&repositories)).await?;
             let recorded = listed
                 .into_iter()
-                .map(|one| (one.repository, RecordedRepository::new(one.generation, one.epoch, one.replicas)));
-            let unknown = forgotten(&node.storage, &records, &recorded.collect(), &self.restored);
-            if unknown.is_empty() {
+                .map(|one| (one.repository, RecordedRepository::new(one.generation, one.epoch, one.replicas)))
+                .collect();
+            let unknown = forgotten(&node.storage, &records, &recorded, &self.restored);
+            if unknown.is_empty() && records.are_conclusive(&recorded) {
                 return Some(true);
             }
             unknown.into_iter().for_each(|(repository, one)| found.entry(repository).or_default().merge(one));

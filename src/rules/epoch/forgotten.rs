@@ -172,6 +172,13 @@ impl NodeRecords {
         let epochs = self.epochs.iter().map(|record| record.repository);
         epochs.chain(self.writes.iter().map(|record| record.repository)).collect()
     }
+
+    /// Whether they can show that the database knows all earlier records. Those of repositories that it lacks cannot.
+    #[must_use]
+    pub fn are_conclusive(&self, recorded: &BTreeMap<RepositoryId, RecordedRepository>) -> bool {
+        (self.epochs.is_empty() || self.epochs.iter().any(|record| recorded.contains_key(&record.repository)))
+            && (self.writes.is_empty() || self.writes.iter().any(|record| recorded.contains_key(&record.repository)))
+    }
 }
 
 impl RecordsQuery {
