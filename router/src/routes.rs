@@ -3,7 +3,7 @@
 
 use super::{
     call::{Call, Failed},
-    metadata::encoded,
+    metadata::{READ_KEY, encoded},
     service::Calls,
 };
 use futures_util::FutureExt as _;
@@ -14,7 +14,7 @@ use quorate::{
     rules::{
         cache::lookup::Freshness,
         election::{Primary, Target},
-        ids::NodeId,
+        ids::{NodeId, RepositoryId},
         sidecar::Route,
     },
 };
@@ -42,6 +42,10 @@ impl SidecarRoute {
     fn new(primary: Arc<Primary>, route: Route) -> Arc<Self> {
         let header = encoded(&serde_json::to_string(&route).unwrap_or_default());
         Arc::new(Self { primary, route, header })
+    }
+
+    pub(super) fn repository(&self) -> RepositoryId {
+        self.route.claim.repository
     }
 
     pub(super) fn node(&self) -> NodeId {
@@ -126,6 +130,10 @@ impl Calls {
         match found {
             Ok(found) => Ok(found),
             Err(error) if is_outage(&error) && last.is_some() => Ok(last),
+            Err(error @ Error::NoWriteQuorum { .. }) => {
+                let why = format!("{error}; so does a read from sidecars, except with `{READ_KEY}: replica`");
+                Err(Failed { status: Status::unavailable(why), ..Failed::of(&error, &call.path) })
+            }
             Err(error) => Err(self.without_fit_primary(call, &error).await),
         }
     }

@@ -19,6 +19,7 @@ use quorate::{
     fencing::FenceRefusal,
     rules::{
         election::WriteFailure,
+        ids::RepositoryId,
         sidecar::{AGE_KEY, CRASHES_KEY, OUTCOME_KEY, Outcome},
     },
 };
@@ -32,6 +33,8 @@ pub(super) struct Attempts {
     /// The age that the client has given, if this is a retry of its own.
     age: Option<Duration>,
     crashes: u8,
+    /// That of the last attempt.
+    repository: Option<RepositoryId>,
     /// Whether a write may have been applied.
     pub(super) was_applied: bool,
 }
@@ -44,7 +47,12 @@ impl Attempts {
             text.parse().map(Duration::from_millis).map_err(wrong)
         };
         let age = target::value(headers, AGE_KEY)?.map(millis).transpose()?;
-        Ok(Self { began: Instant::now(), age, crashes: 0, was_applied: false })
+        Ok(Self { began: Instant::now(), age, crashes: 0, repository: None, was_applied: false })
+    }
+
+    /// Whether this call or an earlier one of the client may have been applied.
+    pub(super) fn may_have_effect(&self) -> bool {
+        self.was_applied || self.age.is_some()
     }
 }
 
@@ -63,6 +71,11 @@ impl Calls {
         is_write: bool,
     ) -> Result<Response, Failed> {
         let (primary, attempt) = (&*route.primary, Attempt::new(Arc::clone(&route.primary)));
+        let repository = route.repository();
+        // The path's next repository knows nothing of the attempt, although the service may have kept its data.
+        if attempts.repository.replace(repository).is_some_and(|last| last != repository) && attempts.was_applied {
+            return Err(Failed::new(Failure::Final, Status::not_found("the repository was removed")));
+        }
         let node = self.supervisor.node(&route.node()).ok_or_else(|| Error::PrimaryNotConfigured(route.node()));
         let node = node.map_err(|error| Failed::new(Failure::Refused, refusal::of(&error)))?;
         if self.nodes.is_down(node.node()) {

@@ -66,7 +66,7 @@ impl Write {
     /// Ends the current attempt, so that nothing more reaches the node, and returns the status for the client.
     fn interrupted(&mut self, why: Interruption) -> Status {
         self.attempts.was_applied |= self.call.body.withdraw();
-        why.status(self.attempts.was_applied)
+        why.status(self.attempts.may_have_effect())
     }
 
     pub(super) async fn respond(mut self) -> http::Response<Body> {
@@ -102,13 +102,14 @@ impl Write {
             if let Some(Attempt { primary, .. }) = self.attempt.take() {
                 failed.wait = Wait::after_write(primary.epoch, refusal::known_epoch(&failed.status));
             }
-            self.calls.before_retry(&mut self.call, failed, self.attempts.was_applied).await?;
+            self.calls.before_retry(&mut self.call, failed, self.attempts.may_have_effect()).await?;
         }
     }
 
     async fn try_once(&mut self) -> Result<Response, Failed> {
         let calls = Arc::clone(&self.calls);
-        if let Some(route) = calls.sidecar_route(&self.call, calls.options.create).await? {
+        let creates = calls.options.create && !self.attempts.was_applied;
+        if let Some(route) = calls.sidecar_route(&self.call, creates).await? {
             self.is_at_sidecar = true;
             let response = calls.try_sidecar(&mut self.call, &mut self.attempts, &route, true).await?;
             self.is_acknowledged = true;

@@ -10,12 +10,22 @@ use quorate_router::port::{acceptor, secured};
 use quorate_sidecar::{CommandLines, Commands, Settings, Sidecar, Snapshots, connect};
 use rustix::process::{Pid, Signal, kill_process_group};
 use sd_notify::{NotifyState, notify};
-use std::{convert::Infallible, ffi::OsString, fmt::Display, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    ffi::OsString,
+    fmt::Display,
+    fs::{File, TryLockError},
+    io,
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{
     net::TcpListener,
     process::{Child, Command},
     signal::unix::{SignalKind, signal},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
 
@@ -23,6 +33,8 @@ use tokio_rustls::TlsAcceptor;
 const SERVICE_STOP_MAX: Duration = Duration::from_secs(30);
 /// Pause after a connection could not be accepted, as without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long the service of a killed sidecar may take to end.
+const LOCK_WAIT: Duration = Duration::from_secs(10);
 /// The time for which the sidecar outlives its service, to tell routers which write has crashed it.
 const LAST_WORDS: Duration = Duration::from_millis(250);
 
@@ -68,17 +80,16 @@ async fn serve(Plan { settings, listen, service, snapshots, command, .. }: Plan)
         .map_err(|error| failed(format!("--data {}: {error}", settings.directory.display())))?;
     let commands = snapshots.map(|lines| Commands::open(settings.directory.join("imports"), lines));
     let snapshots = commands.transpose().map_err(failed)?.map(|commands| Arc::new(commands) as Arc<dyn Snapshots>);
-    let name = settings.name.clone();
+    let (name, lock) = (settings.name.clone(), settings.directory.join("service.lock"));
     let sidecar = Arc::new(Sidecar::open(settings, connect(service).map_err(failed)?, snapshots).map_err(failed)?);
-    let mut service = (!command.is_empty()).then(|| start(&command)).transpose()?;
+    let mut service = if command.is_empty() { None } else { Some(start(&command, &lock).await?) };
     tokio::spawn(accept(listener, tls, Arc::clone(&sidecar)));
     tracing::info!(%name, address = %listen, "the sidecar is served");
     _ = notify(&[NotifyState::Ready]);
     tokio::select! {
         _ = terminated.recv() => {}
         _ = interrupted.recv() => {}
-        Some(exited) = OptionFuture::from(service.as_mut().map(Child::wait)) => {
-            let why = format!("the service has ended with {}", exited.map_err(failed)?);
+        Some(why) = OptionFuture::from(service.as_mut().map(|service| until_ended(service, &sidecar))) => {
             sidecar.fail(why.clone());
             sleep(LAST_WORDS).await;
             return Err(failed(why));
@@ -110,17 +121,51 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sidecar: Arc<Si
     }
 }
 
+/// The standard input of the service. Its children inherit the lock, so no sidecar starts beside one that may still finish a write.
+async fn locked(path: &Path) -> io::Result<File> {
+    let (file, deadline) =
+        (File::options().create(true).append(true).read(true).open(path)?, Instant::now() + LOCK_WAIT);
+    loop {
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(ACCEPT_PAUSE).await,
+            Err(TryLockError::WouldBlock) => {
+                let why = "an earlier service still runs and has it open. Kill that, and use `exec` in wrapper scripts";
+                return Err(io::Error::other(why));
+            }
+            locked => return Ok(locked.map(|()| file)?),
+        }
+    }
+}
+
 /// In a group of its own, so that Ctrl-C reaches it only after the sidecar has handed its work over.
-fn start(command: &[OsString]) -> Result<Child, Trouble> {
+async fn start(command: &[OsString], lock: &Path) -> Result<Child, Trouble> {
+    let lock = locked(lock).await.map_err(|error| failed(format!("{}: {error}", lock.display())))?;
     let mut process = Command::new(std::env::current_exe().map_err(failed)?);
     process.args(["with-parent", "--"]).args(command).env_remove("NOTIFY_SOCKET").process_group(0);
-    process.stdin(std::process::Stdio::null()).kill_on_drop(true).spawn().map_err(failed)
+    process.stdin(lock).kill_on_drop(true).spawn().map_err(failed)
+}
+
+fn send(service: &Child, signal: Signal) {
+    if let Some(group) = service.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+        _ = kill_process_group(group, signal);
+    }
+}
+
+/// Kills a service that hangs. Returns the cause of its end.
+async fn until_ended(service: &mut Child, sidecar: &Sidecar) -> String {
+    tokio::select! {
+        exited = service.wait() => {
+            exited.map_or_else(|error| error.to_string(), |status| format!("the service has ended with {status}"))
+        }
+        why = sidecar.until_overdue() => {
+            send(service, Signal::KILL);
+            format!("{why}, and is killed")
+        }
+    }
 }
 
 async fn stop(mut service: Child) -> Result<(), Trouble> {
-    if let Some(group) = service.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-        _ = kill_process_group(group, Signal::TERM);
-    }
+    send(&service, Signal::TERM);
     let late = |_| failed(format!("the service did not end within {SERVICE_STOP_MAX:?} after SIGTERM, and is killed"));
     timeout(SERVICE_STOP_MAX, service.wait()).await.map_err(late)?.map(drop).map_err(failed)
 }

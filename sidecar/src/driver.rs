@@ -6,7 +6,7 @@ use crate::{
     link::Link,
     mailbox::{Event, Mailbox, Notice, random},
     payload::Payload,
-    protocol::{Call, CallId, Doubt, Durable, Effect, Input, Lag, Message, Replica, Route, Suspended},
+    protocol::{Call, CallId, Doubt, Durable, Effect, Input, Lag, Message, Replica, RequestKind, Route, Suspended},
     service,
     snapshot::{self, Fetched},
     store::{self, Head, Store, Trim},
@@ -26,6 +26,8 @@ const LINGER: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// A repository that sends a larger message gets a stream of its own, so that it delays no other.
 const SHARED_BYTES_MAX: u64 = 256 * 1_024;
+const IN_DOUBT: &str =
+    "the primary's data is in doubt, and in-sync replicas that could take over are down, draining or at priority 0";
 
 enum Snapshot {
     Fetching(AbortHandle),
@@ -82,9 +84,11 @@ pub(crate) async fn run(
     tokio::join!(refuse, retire);
 }
 
-/// Runs an import or a removal within its timeout, and logs its error.
+/// Runs an import or a removal, and logs its error.
 async fn succeeds(shared: &Shared, path: &str, what: &str, work: impl Future<Output = io::Result<()>>) -> bool {
-    let done = timeout(shared.options.import_timeout, work).await.map_err(io::Error::from).flatten();
+    // A transfer breaks off at the first timeout, and the service then gets the time of a write.
+    let limit = shared.options.import_timeout.saturating_add(shared.options.write_timeout);
+    let done = service::to_its_end(shared, &format!("the {what} of {path}"), limit, work).await;
     shared.findings.clear(path, &shared.name, Kind::Importing);
     match &done {
         Ok(()) => shared.findings.clear(path, &shared.name, Kind::Failing),
@@ -177,6 +181,9 @@ impl Driver {
         let is_new = (&durable.fence, durable.recorded) != (&self.durable.fence, self.durable.recorded);
         if let Some(claim) = durable.fence.as_ref().filter(|_| is_new) {
             self.shared.epochs.store(claim, durable.recorded).await?;
+        }
+        if durable.doubt.is_none() {
+            self.shared.findings.clear(&self.path, &self.shared.name, Kind::Blocked);
         }
         if durable.doubt == Some(Doubt::Outvoted) && self.durable.doubt != durable.doubt {
             tracing::error!(path = &*self.path, "the replicas agree on another result than this primary's");
@@ -308,8 +315,14 @@ impl Driver {
                 shared.findings.set(&path, &shared.name, Condition::Diverged { method });
             }
             Effect::Send(to, message) => self.send(to, message).await?,
-            // The protocol asks again.
-            Effect::Ask(request) => _ = shared.supervisors.try_send((path, request)),
+            Effect::Ask(request) => {
+                let waits = matches!(request.kind, RequestKind::InSync) && self.durable.doubt.is_some();
+                if waits || matches!(request.kind, RequestKind::HandOver(_)) {
+                    shared.findings.set(&path, &shared.name, Condition::Blocked(IN_DOUBT.to_owned()));
+                }
+                // The protocol asks again.
+                _ = shared.supervisors.try_send((path, request));
+            }
         }
         Ok(None)
     }

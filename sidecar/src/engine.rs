@@ -20,7 +20,7 @@ use http::{Request, Response};
 use quorate::rules::{
     epoch::{Epoch, Generation},
     ids::Storage,
-    sidecar::{Command, Finding, Order, Totals},
+    sidecar::{Command, Condition, Finding, Order, Totals},
     time::Timestamp,
 };
 use std::{
@@ -99,6 +99,8 @@ pub(crate) struct Shared {
     pub(crate) findings: Findings,
     /// Why the last sweep could not write to the store.
     failure: Mutex<Option<String>>,
+    /// The calls that the service should have ended by now.
+    pub(crate) overdue: watch::Sender<Vec<String>>,
     pub(crate) supervisors: mpsc::Sender<(Arc<str>, protocol::Request)>,
     pub(crate) repositories: Repositories,
     pub(crate) exports: Semaphore,
@@ -208,6 +210,7 @@ impl Engine {
             epochs,
             findings: Findings::default(),
             failure: Mutex::default(),
+            overdue: watch::Sender::default(),
             supervisors,
             repositories: Repositories::default(),
             exports: Semaphore::new(TRANSFERS_MAX),
@@ -310,10 +313,23 @@ impl Engine {
         self.shared.findings.listed()
     }
 
-    /// Why the log cannot be written.
+    /// Why the node should not serve: its log cannot be written, or its service [hangs](Engine::until_overdue).
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.shared.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let of_log = self.shared.failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        of_log.or_else(|| self.shared.overdue.borrow().first().cloned())
+    }
+
+    /// Returns when a call that changes data has exceeded its timeout, and says which. Its repository waits for the response all the
+    /// same, or for the end of the service: the call may still take effect.
+    pub async fn until_overdue(&self) -> String {
+        let mut overdue = self.shared.overdue.subscribe();
+        overdue.wait_for(|calls| !calls.is_empty()).await.map(|calls| calls[0].clone()).unwrap_or_default()
+    }
+
+    /// Tells operators why a repository does not serve, if that goes on.
+    pub(crate) fn is_blocked(&self, path: &str, why: &str) {
+        self.shared.findings.set(path, &self.shared.name, Condition::Blocked(why.to_owned()));
     }
 
     /// Serves a stream that another engine has opened.
@@ -327,7 +343,7 @@ impl Engine {
             }
         };
         self.shared.spawn(async {
-            _ = served.await.inspect_err(|error| tracing::warn!(%error, "a stream of another node has failed"))
+            _ = served.await.inspect_err(|error| tracing::debug!(%error, "a stream of another node has failed"))
         });
     }
 

@@ -17,10 +17,13 @@ const KEPT_MAX: usize = 10_000;
 const LISTED_MAX: usize = 100;
 /// Maximum number of characters of a cause.
 const TEXT_MAX: usize = 300;
+/// Every failover blocks a repository for a moment.
+const BLOCKED_MIN: Duration = Duration::from_secs(2);
 
 /// A replica has one finding of each kind at most.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
+    Blocked,
     Failing,
     Diverged,
     Importing,
@@ -30,6 +33,7 @@ pub(crate) enum Kind {
 impl Kind {
     fn of(condition: &Condition) -> Self {
         match condition {
+            Condition::Blocked(_) => Kind::Blocked,
             Condition::Failing(_) => Kind::Failing,
             Condition::Outvoted | Condition::Diverged { .. } => Kind::Diverged,
             Condition::Importing { .. } => Kind::Importing,
@@ -39,7 +43,7 @@ impl Kind {
 
     /// How long it is shown without an update. What fails is tried again within seconds.
     fn lasts(self) -> Duration {
-        Duration::from_secs(if self == Kind::Failing { 15 } else { 3_600 })
+        Duration::from_secs(if self <= Kind::Failing { 15 } else { 3_600 })
     }
 }
 
@@ -106,10 +110,11 @@ impl Findings {
             !of_path.is_empty()
         });
         let all = table.iter().flat_map(|(path, of_path)| of_path.iter().map(move |(key, found)| (path, key, found)));
-        let mut all: Vec<_> = all.collect();
+        let is_shown = |kind, found: &Found| kind != Kind::Blocked || found.updated - found.since >= BLOCKED_MIN;
+        let mut all: Vec<_> = all.filter(|(_, (_, kind), found)| is_shown(*kind, found)).collect();
         for (.., found) in &all {
             match found.condition {
-                Condition::Failing(_) => {}
+                Condition::Blocked(_) | Condition::Failing(_) => {}
                 Condition::Outvoted | Condition::Diverged { .. } => totals.diverged += 1,
                 Condition::Importing { bytes } => {
                     (totals.imports, totals.import_bytes) = (totals.imports + 1, totals.import_bytes + bytes)

@@ -14,11 +14,11 @@ pub struct Options {
     pub log_bytes_max: u64,
     /// The size of a write's request, and of its response. Default: 1 GiB.
     pub write_bytes_max: u64,
-    /// A write that takes longer counts as a crash of the service. Default: ten minutes.
+    /// If a write takes longer, the service [hangs](crate::Engine::until_overdue). Default: ten minutes.
     pub write_timeout: Duration,
     /// How long a call waits for the service to become ready. Default: one second.
     pub ready_timeout: Duration,
-    /// An import or a removal that takes longer is given up. Default: one hour.
+    /// The transfer of a snapshot breaks off after it. Imports and removals then get `write_timeout` to end. Default: one hour.
     pub import_timeout: Duration,
     /// A repository that is called is verified when this time has passed since its last verification. Default: a day.
     pub verify_interval: Option<Duration>,

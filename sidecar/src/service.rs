@@ -10,6 +10,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use quorate::rules::sidecar::Condition;
+use std::{pin::pin, time::Duration};
 use tokio::time::timeout;
 use tonic::Status;
 use tower::{BoxError, Service as _, ServiceExt as _, util::BoxCloneSyncService};
@@ -49,6 +50,20 @@ pub(crate) async fn ready(shared: &Shared) -> Option<Service> {
     timeout(shared.options.ready_timeout, shared.service.clone().ready_oneshot()).await.ok()?.ok()
 }
 
+/// Runs a call that changes data. It cannot be given up: a handler goes on after its stream was reset, and would change the data behind
+/// the log's back.
+pub(crate) async fn to_its_end<T>(shared: &Shared, what: &str, limit: Duration, call: impl Future<Output = T>) -> T {
+    let mut call = pin!(call);
+    if let Ok(ended) = timeout(limit, &mut call).await {
+        return ended;
+    }
+    let why = format!("its service has not ended {what} within {limit:?}");
+    shared.overdue.send_modify(|overdue| overdue.push(why.clone()));
+    let ended = call.await;
+    shared.overdue.send_modify(|overdue| _ = overdue.iter().position(|one| *one == why).map(|at| overdue.remove(at)));
+    ended
+}
+
 /// The method of an entry that changes nothing, and whose result is the digest of the repository. No URI has such a path.
 pub(crate) const VERIFY: &str = "<verify>";
 
@@ -76,14 +91,18 @@ pub(crate) async fn execute(shared: &Shared, path: &str, write: &Payload, is_rep
         request.headers_mut().insert(http::header::AUTHORIZATION, credential.clone());
     }
     let responded = async {
-        let (head, body) = service.call(request).await.map_err(Incomplete::Broken)?.into_parts();
+        let mut response = service.call(request).await.map_err(Incomplete::Broken)?;
+        if response.status().is_client_error() && !response.headers().contains_key("grpc-status") {
+            response =
+                Status::invalid_argument(format!("the service has responded with {}", response.status())).into_http();
+        }
+        let (head, body) = response.into_parts();
         shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await
     };
-    let (response, digest) = match timeout(shared.options.write_timeout, responded).await {
-        Ok(Ok(received)) => received,
-        Ok(Err(Incomplete::Broken(error))) if error.is::<NotSent>() => return Executed::NotSent,
-        Ok(Err(why)) => return crashed(write, &why.to_string()),
-        Err(_) => return crashed(write, &format!("no response within {:?}", shared.options.write_timeout)),
+    let (response, digest) = match to_its_end(shared, &write.method, shared.options.write_timeout, responded).await {
+        Ok(received) => received,
+        Err(Incomplete::Broken(error)) if error.is::<NotSent>() => return Executed::NotSent,
+        Err(why) => return crashed(write, &why.to_string()),
     };
     let end = response.trailers.as_ref().unwrap_or(&response.headers);
     match end.get("grpc-status") {

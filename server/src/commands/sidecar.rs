@@ -66,13 +66,13 @@ pub(super) struct Sidecar {
     /// The largest request of a write, and its largest response
     #[arg(long, value_name = "MIB", default_value = "1024", value_parser = mebibytes, help_heading = "Tuning")]
     write_size: NonZeroU64,
-    /// A write that takes the service longer counts as its crash
+    /// If a write takes longer, the node is down. A service that the sidecar has started is killed
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = time, help_heading = "Tuning")]
     write_timeout: Duration,
     /// The longest pause within the request stream of a write
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = time, help_heading = "Tuning")]
     upload_timeout: Duration,
-    /// An import that takes longer is given up
+    /// The transfer of a snapshot breaks off after this time
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = time, help_heading = "Tuning")]
     import_timeout: Duration,
     /// The rate per second of all snapshots that this node sends

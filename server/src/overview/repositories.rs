@@ -14,7 +14,7 @@ fn are(repositories: u64) -> String {
     count(repositories, "repository is", "repositories are")
 }
 
-pub(super) fn problems(counts: &AccessCounts) -> Vec<Problem> {
+pub(super) fn problems(counts: &AccessCounts, has_sidecars: bool) -> Vec<Problem> {
     let blocked = counts.obstacles.iter().filter_map(|(&(obstacle, access), &many)| {
         let (why, command) = match obstacle {
             Obstacle::NoCopy => ("no up-to-date replica on a healthy node", "quorate dataloss"),
@@ -31,7 +31,11 @@ pub(super) fn problems(counts: &AccessCounts) -> Vec<Problem> {
             // The database is a problem of its own.
             _ => return None,
         };
-        let state = if access == Access::Unavailable { "unavailable" } else { "readable only" };
+        let state = match access {
+            Access::Unavailable => "unavailable",
+            _ if has_sidecars => "readable only, behind sidecars only with `quorate-read: replica`",
+            _ => "readable only",
+        };
         Some(problem(Level::Critical, format!("{} {state}: {why}.", are(many)), command.to_owned()))
     });
     let under_replicated = (counts.under_replicated > 0).then(|| {

@@ -41,6 +41,7 @@ pub(crate) fn findings(reports: &Reports) -> impl Iterator<Item = (NodeId, &Find
 pub(crate) fn sentence(Finding { path, storage, condition, age }: &Finding) -> String {
     let age = duration(millis(*age));
     match condition {
+        Condition::Blocked(why) => format!("{path} on {storage} serves no call for {age}: {why}"),
         Condition::Failing(why) if path.is_empty() => format!("{storage} is not reached for {age}: {why}"),
         Condition::Failing(why) => format!("{path} on {storage} fails for {age}: {why}"),
         Condition::Outvoted => {
@@ -92,6 +93,7 @@ pub(super) fn problems(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<Problem
     found.sort_by(|one, other| one.condition.cmp(&other.condition));
     problems.extend(found.iter().take(LISTED_MAX).map(|found| {
         let level = match found.condition {
+            Condition::Blocked(_) => Level::Critical,
             Condition::Importing { .. } => Level::Ok,
             Condition::Lagging { .. } if found.age < LAG_MAX => Level::Ok,
             _ => Level::Warning,

@@ -30,7 +30,7 @@ pub(super) fn status(
         age_ms: millis(states.age),
     });
     let mut problems = of_the_supervisor(facts);
-    problems.extend(counts.into_iter().flat_map(repositories::problems));
+    problems.extend(counts.into_iter().flat_map(|counts| repositories::problems(counts, !facts.sidecars.is_empty())));
     problems.extend(of_nodes(facts));
     problems.extend(sidecars::problems(facts, healthy));
     problems.extend(of_supervisors(supervisors));

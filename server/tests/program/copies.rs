@@ -25,7 +25,15 @@ fn each_replica_is_complete(cluster: &Cluster) {
 
 #[test]
 fn after_a_restart_of_all_nodes_everything_is_up_to_date_again() {
-    let cluster = Cluster::start();
+    restart_all_nodes(Cluster::start_with(&["--library"]));
+}
+
+#[test]
+fn after_a_restart_of_all_sidecars_everything_is_up_to_date_again() {
+    restart_all_nodes(Cluster::start());
+}
+
+fn restart_all_nodes(cluster: Cluster) {
     for node in ["g1", "g2", "g3"] {
         assert_eq!(cluster.run(&["dev", "kill", node]).0, 0);
         let (code, said, errors) = cluster.run(&["dev", "restart", node]);
@@ -78,7 +86,7 @@ fn other_nodes_than_the_built_in_ones_can_be_tried() {
 
 #[test]
 fn a_copy_survives_the_death_of_its_node_and_of_its_supervisor() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start_with(&["--library"]);
     assert_eq!(cluster.run(&["dev", "kill", "g2"]).0, 0);
     thread::scope(|scope| {
         let restarting = scope.spawn(|| cluster.run(&["dev", "restart", "g2"]));

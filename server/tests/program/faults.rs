@@ -88,7 +88,7 @@ async fn keys(address: &str, under: &model::Primary) -> Result<Vec<String>, Stat
 
 #[test]
 fn d01_a_thawed_primary_acknowledges_nothing() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with(&["--library"]);
     up_to_date(&cluster);
     let old = primary(&cluster, BUSY);
     act(&cluster, &["freeze", &old.storage]);
@@ -116,7 +116,7 @@ fn d01_a_thawed_primary_acknowledges_nothing() {
 
 #[test]
 fn d26_replicas_on_one_generation_hold_the_same_objects() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with(&["--library"]);
     let router = format!("127.0.0.1:{}", cluster.port + 10);
     let write = |key| put(&router, Request::new(blob(key)), &[("quorate-path", IDLE)]);
     well(&cluster, &["priority", "g3", "200", "--yes"]);
@@ -145,7 +145,7 @@ fn d26_replicas_on_one_generation_hold_the_same_objects() {
 /// A returning node that has every acknowledged write can be elected before it has adopted anything.
 #[test]
 fn d25_after_a_power_failure_the_first_up_to_date_node_accepts_writes() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with(&["--library"]);
     up_to_date(&cluster);
     assert_eq!(["g1", "g2", "g3"].map(|node| cluster.kill_node(node)), [true; 3]);
     for node in ["g2", "g3"] {

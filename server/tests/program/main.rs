@@ -9,6 +9,7 @@ mod hooks;
 mod import;
 mod process;
 use quorate_test_postgres::server;
+mod sidecars;
 mod story;
 mod surroundings;
 

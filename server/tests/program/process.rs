@@ -281,6 +281,12 @@ impl Cluster {
     pub(crate) fn kill_node(&self, name: &str) -> bool {
         self.process(name).is_some_and(|process| kill_process(process, Signal::KILL).is_ok())
     }
+    pub(crate) fn has_process(&self, file: &str) -> bool {
+        self.process(file).is_some()
+    }
+    pub(crate) fn signal_sidecar(&self, name: &str, signal: Signal) {
+        kill_process(self.process(&format!("{name}/quorate")).unwrap(), signal).unwrap();
+    }
     pub(crate) fn kill_supervisor(&self, number: u32) {
         self.end_supervisor(number, Signal::KILL);
     }

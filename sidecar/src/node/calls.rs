@@ -60,7 +60,7 @@ impl Ended {
             Error::Refused(Refusal::ServiceCrashed) => unavailable(Outcome::Crashed, "the service crashed during it"),
             Error::Refused(Refusal::OutcomeUnknown) => unavailable(
                 Outcome::Unknown,
-                "the service has crashed during it twice, or no node has kept the request ids since its first attempt",
+                "the service has crashed during it twice, or no node has kept the request ids since its first attempt, as after a divergence",
             ),
             Error::TooLarge(_) => Self::new(Outcome::Invalid, Code::ResourceExhausted, error.to_string()),
             Error::Incomplete(_) => Self::invalid(error.to_string()),
@@ -128,6 +128,12 @@ async fn call(node: &Node, request: Request<GrpcBody>) -> Result<Response<GrpcBo
         for_service(&mut head.headers);
         node.engine.read(&path, route, Request::from_parts(head, Body::new(body.map_err(Into::into)))).await
     } else {
+        if head.method != http::Method::POST {
+            return Err(Ended::invalid(format!(
+                "the HTTP method {} is not allowed: a write must be POST",
+                head.method
+            )));
+        }
         let id = headers.get(REQUEST_ID_KEY).ok_or_else(|| Ended::invalid("the write has no request id"))?;
         let id = RequestId(xxh3_128(&[method.as_bytes(), b" ", id.as_bytes()].concat()));
         let crashes = text(headers, CRASHES_KEY).and_then(|crashes| crashes.parse().ok()).unwrap_or(0);
@@ -137,6 +143,11 @@ async fn call(node: &Node, request: Request<GrpcBody>) -> Result<Response<GrpcBo
         let request = Request::from_parts(head, without_pauses(body, node.upload_timeout));
         node.engine.write(&path, route, id, age.map(|age| Retry { age, crashes }), request).await
     };
+    if let Err(Error::Refused(Refusal::Fenced(known))) = &response
+        && (known.primary.is_none() || known.repository != claim.repository)
+    {
+        node.engine.is_blocked(&path, "it was removed. Was the database restored? Run `quorate repo remove`");
+    }
     let response = response.map_err(|error| Ended::of(error, &claim))?;
     Ok(marked(response.map(|body| with_outcome(body, claim)), Outcome::Confirmed))
 }

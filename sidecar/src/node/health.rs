@@ -89,19 +89,22 @@ pub(super) async fn watch_service(node: Arc<Node>, service: Channel, snapshots: 
         let checked = async {
             match client.check(HealthCheckRequest::default()).await {
                 Ok(reply) if reply.get_ref().status() == health_check_response::ServingStatus::NotServing => {
-                    return Err("its service says that it does not serve".to_owned());
+                    Err("its service says that it does not serve".to_owned())
                 }
                 // A status of the service itself has no source.
                 Err(status) if status.source().is_some() || status.code() == Code::Unavailable => {
-                    return Err(format!("its service is not there: {}", status.message()));
+                    Err(format!("its service is not there: {}", status.message()))
                 }
-                _ if has_snapshots => return Ok(()),
-                _ => {}
+                _ => Ok(()),
             }
-            snapshots.check().await.map_err(|error| format!("it cannot take snapshots: {error}"))
         };
-        let checked = timeout(TIMEOUT, checked).await;
-        let problem = checked.unwrap_or_else(|_| Err(format!("its service does not respond within {TIMEOUT:?}"))).err();
+        let late = |what| Some(format!("its service does not respond to {what} within {TIMEOUT:?}"));
+        let mut problem = timeout(TIMEOUT, checked).await.map_or_else(|_| late("a health check"), Result::err);
+        if problem.is_none() && !has_snapshots {
+            let checked = timeout(TIMEOUT, snapshots.check()).await;
+            let failed = |error| format!("it cannot take snapshots: {error}");
+            problem = checked.map_or_else(|_| late("an Import without messages"), |checked| checked.err().map(failed));
+        }
         has_snapshots = problem.is_none();
         health.set(Cause::Service, problem);
         health.set(Cause::Log, node.engine.failure());

@@ -251,6 +251,11 @@ impl Sidecar {
         _ = timeout(STOP_STEP_MAX, node.engine.until_at_rest()).await;
     }
 
+    /// Returns the cause when the service [hangs](Engine::until_overdue). The node is down until it responds, so restart it if you can.
+    pub async fn until_overdue(&self) -> String {
+        self.node.engine.until_overdue().await
+    }
+
     /// Reports the node as down at once, because its service has ended.
     pub fn fail(&self, why: String) {
         self.node.health.set(Cause::Stop, Some(why));

@@ -248,14 +248,43 @@ impl<B: Clone> Confirmation<B> {
                 others.all(|peer| peer.status.is_some_and(|status| status.recorded >= Some(*generation)))
             })
         };
+        // A node that stops right after a failover would cost the whole timeout.
+        let has_left = |change: &Change| {
+            let mut others =
+                change.reply.iter().flat_map(|(_, members)| &members.names).filter_map(|name| peers.get(name));
+            others.any(|peer| !peer.is_connected())
+        };
+        let is_hopeless = self.change.as_ref().is_some_and(has_left);
         if let Some(Change { covers, joined, reply: Some((_, mut members)), .. }) = self.change.take_if(is_recorded) {
             members.names.extend(joined);
             let dropped = peers.iter_mut().filter(|(name, _)| self.is_member(name) && !members.names.contains(*name));
             dropped.for_each(|(_, peer)| peer.dropped(step.now));
             (self.members, self.retry) = (Some(members), RETRY);
             self.release(step, Some(covers));
-        } else if self.change.as_ref().is_some_and(|change| step.has_reached(change.until)) {
+        } else if is_hopeless || self.change.as_ref().is_some_and(|change| step.has_reached(change.until)) {
             self.fail(step.now);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::Output;
+
+    #[test]
+    fn a_change_does_not_wait_for_a_replica_that_has_left() {
+        let (now, g2) = (Timestamp::default(), "g2".parse::<Storage>().unwrap());
+        let mut step = Step::<()> { now, output: Output { effects: Vec::new(), wake: None } };
+        let (mut confirmation, mut peers) =
+            (Confirmation::new(None, 0), Peers::from([(g2.clone(), Peer::new(now, 0))]));
+        let reply = Some((Generation(1), Members { names: [g2.clone()].into(), copies: 2 }));
+        let (covers, until) = (Mark { index: 0, round: 0 }, now.after(RECORDED_WITHIN));
+        confirmation.change = Some(Change { id: 0, covers, joined: BTreeSet::new(), reply, until });
+        confirmation.finish_change(&mut step, &mut peers);
+        assert!(confirmation.is_waiting());
+        peers.get_mut(&g2).unwrap().disconnected();
+        confirmation.finish_change(&mut step, &mut peers);
+        assert!(!confirmation.is_waiting() && confirmation.members.is_none());
     }
 }

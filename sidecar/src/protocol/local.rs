@@ -105,6 +105,10 @@ impl<B: Clone> Local<B> {
     pub(super) fn fence(&mut self, step: &mut Step<B>, claim: &Claim) {
         self.forget_pending();
         if self.repository() != Some(claim.repository) {
+            if self.repository().is_some() {
+                // The service keeps the data, with writes that the next request table lacks.
+                self.durable.requests_since = step.now;
+            }
             self.discard_log(step);
         }
         self.persist(step, |durable| durable.fence = Some(claim.clone()));

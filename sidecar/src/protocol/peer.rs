@@ -119,11 +119,15 @@ impl Peer {
     /// Whether it may confirm in time. A blank replica may, because new repositories are small.
     pub(super) fn is_awaited(&self, history: &History) -> bool {
         let is_blank = self.status.is_some_and(|status| status.state == State::Blank);
-        self.heard_at.is_some() && (is_blank || !self.needs_import(history))
+        self.is_connected() && (is_blank || !self.needs_import(history))
     }
 
     fn is_responsive(&self, now: Timestamp) -> bool {
         self.heard_at.is_some_and(|heard| now.since(heard) < SILENT_AFTER)
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.heard_at.is_some()
     }
 
     pub(super) fn was_heard_since(&self, time: Timestamp) -> bool {

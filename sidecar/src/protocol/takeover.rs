@@ -183,7 +183,7 @@ impl Takeover {
                 // In a new repository, and before any import, the data has no write that the request table could lack.
                 let is_first = self.is_unwritten && own == State::Blank && local.durable.doubt.is_none();
                 let start = Position { epoch: claim.epoch, index: 0, run: local.new_id() };
-                local.reset(step, start, None, if is_first { Timestamp::default() } else { step.now });
+                local.reset(step, start, None, if is_first { local.durable.requests_since } else { step.now });
             }
         }
         local.persist(step, |durable| (durable.led, durable.is_unsynced) = (Some(claim.epoch), true));

@@ -149,7 +149,8 @@ pub mod snapshots_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Replaces one repository by an export, in one step, and responds when that is on disk. Do nothing unless a message has `is_last`: some
-        /// gRPC libraries show a stream that broke off as one that has ended.
+        /// gRPC libraries show a stream that broke off as one that has ended. End such a stream with an error, also one without any message, by
+        /// which the sidecar checks that the method exists.
         pub async fn import(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ImportRequest>,
@@ -244,7 +245,8 @@ pub mod snapshots_server {
             request: tonic::Request<super::ExportRequest>,
         ) -> std::result::Result<tonic::Response<Self::ExportStream>, tonic::Status>;
         /// Replaces one repository by an export, in one step, and responds when that is on disk. Do nothing unless a message has `is_last`: some
-        /// gRPC libraries show a stream that broke off as one that has ended.
+        /// gRPC libraries show a stream that broke off as one that has ended. End such a stream with an error, also one without any message, by
+        /// which the sidecar checks that the method exists.
         async fn import(
             &self,
             request: tonic::Request<tonic::Streaming<super::ImportRequest>>,

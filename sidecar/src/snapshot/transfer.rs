@@ -102,14 +102,17 @@ pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Resu
 
 /// Stores the request table under the number of the next log, and has the service import the rest.
 pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, fetched: Fetched) -> io::Result<()> {
-    let Fetched { mut stream, _turn } = fetched;
+    let (Fetched { mut stream, _turn }, began, limit) = (fetched, Instant::now(), shared.options.import_timeout);
     while let Some((id, mut response)) = unless_stalled(wire::read::<Option<(RequestId, Payload)>>(&mut stream)).await?
     {
         wire::read_body(&mut stream, &shared.store.spool, &mut response).await?;
         let now = shared.now();
         shared.blocking(move |store| store.add_response(log, now, id, &response)).await?;
     }
-    let data = stream::try_unfold(stream, async |mut stream| {
+    let data = stream::try_unfold(stream, move |mut stream| async move {
+        if began.elapsed() > limit {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("it takes longer than {limit:?}")));
+        }
         let chunk = unless_stalled(wire::read_bytes(&mut stream)).await?;
         Ok((!chunk.is_empty()).then(|| (chunk.into(), stream)))
     });

@@ -106,6 +106,7 @@ impl Service {
             "/t.List/Get" => return Ok(response(one(self.list(path).join(",")), 0)),
             "/t.List/Watch" => return Ok(response(one(self.list(path).join(",")).chain(stream::pending()), 0)),
             "/t.List/Refuse" => return Ok(response(stream::empty(), 9)),
+            "/t.List/WrongType" => return Ok(Response::builder().status(415).body(Body::default())?),
             "/t.List/Touch" => return Ok(response(stream::empty(), 0)),
             _ => {}
         }

@@ -225,6 +225,27 @@ async fn a_write_that_waits_in_the_service_delays_no_other_repository_and_ends_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_imports_nothing_beside_a_write_that_is_overdue() {
+    let cluster = cluster_with(|options| options.write_timeout = Duration::from_secs(3)).await;
+    cluster.nodes[2].service.holds_responses.send_replace(true);
+    cluster.append("a", "late").await;
+    let why = timeout(LIMIT, cluster.engine(2).until_overdue()).await.unwrap();
+    assert_eq!(why, "its service has not ended /t.List/Append within 3s");
+    cluster.append("a", "next").await;
+    assert_eq!(cluster.engine(2).failure(), Some(why));
+    cluster.nodes[2].service.holds_responses.send_replace(false);
+    cluster.settle("a").await;
+    assert_eq!((cluster.engine(2).failure(), imports(&cluster)), (None, [0, 0, 0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bare_http_error_is_no_crash() {
+    let cluster = cluster().await;
+    let (code, _) = cluster.attempt(1, None, request("WrongType", "a", text("x"))).await.unwrap();
+    assert_eq!((code, imports(&cluster)), (3, [0, 0, 0]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_crash_of_the_service_is_told_apart_from_its_errors() {
     let cluster = cluster().await;
     let crashed = cluster.attempt(1, None, request("Crash", "a", text("x"))).await;

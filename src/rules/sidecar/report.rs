@@ -33,6 +33,8 @@ pub struct Finding {
 /// The content of a [`Finding`]. The gravest sorts first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Condition {
+    /// The repository has served no call for seconds, for this reason.
+    Blocked(String),
     /// The last snapshot, or the last attempt of a write, has failed for this reason.
     Failing(String),
     /// As primary it had a result that a majority contradicted, so it imports a snapshot or has done so.

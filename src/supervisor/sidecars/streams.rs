@@ -110,7 +110,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let (mut nodes, logs) = (self.inner.nodes.subscribe(), self.inner.shared.epoch_logs.clone());
         let meter = self.inner.meter.clone();
         tokio::spawn(async move {
-            let (mut ended, mut recorded) = (pin!(ended), logs.recorded.subscribe());
+            let (mut ended, mut recorded, mut new) =
+                (pin!(ended), logs.recorded.subscribe(), logs.new_sidecars.subscribe());
             let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<NodeId, AbortHandle>::new());
             loop {
                 let wanted: BTreeMap<NodeId, NodeHandle<C>> = (nodes.borrow_and_update().all().iter())
@@ -134,6 +135,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                     _ = &mut ended => return streams.all().clear(),
                     Ok(()) = nodes.changed() => {}
                     Ok(()) = recorded.changed() => {}
+                    Ok(()) = new.changed() => {}
                 }
             }
         });

@@ -14,7 +14,7 @@ use crate::rules::{
 };
 use crate::transport::HealthProbe;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -51,6 +51,8 @@ pub(crate) struct EpochLogs {
     pub(crate) going_on: watch::Sender<BTreeMap<NodeId, Unrecorded>>,
     /// Logs of nodes that lost data.
     pub(crate) lost: watch::Sender<BTreeMap<NodeId, Unrecorded>>,
+    /// Sidecars that have never served, so that their logs are not recorded. They can tell why.
+    pub(crate) new_sidecars: watch::Sender<BTreeSet<NodeId>>,
     replaced: watch::Sender<BTreeMap<NodeId, Replaced>>,
     fences: watch::Sender<Fences>,
 }
@@ -121,7 +123,8 @@ impl EpochLogs {
     }
 
     pub(crate) fn is_of_sidecar(&self, node: &NodeId) -> bool {
-        self.recorded.borrow().get(node).is_some_and(|log| log.id.as_ref().is_some_and(is_sidecar))
+        let recorded = self.recorded.borrow().get(node).map(|log| log.id.as_ref().is_some_and(is_sidecar));
+        recorded.unwrap_or_else(|| self.new_sidecars.borrow().contains(node))
     }
 
     /// Compares a serving node's log with the one recorded before the probe. The first log of a node must be recorded

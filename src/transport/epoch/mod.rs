@@ -17,10 +17,11 @@ use crate::rules::{
         reports::{FenceReport, Reported},
     },
     health::{
-        evidence::{Evidence, LocalFault, Misconfigured},
+        evidence::{Evidence, Hard, LocalFault, Misconfigured},
         prober::Via,
     },
     ids::{ClusterId, NodeId},
+    sidecar::is_sidecar,
 };
 use futures_util::future::BoxFuture;
 use logs::EpochLogs;
@@ -86,6 +87,13 @@ impl Fences {
 }
 
 impl Inner {
+    async fn look_for_sidecar(self: Arc<Self>, limit: Duration) {
+        let Ok(Some(state)) = timeout(limit, self.probe.fence_state(Via::Kept, limit)).await else { return };
+        if state.log.and_then(|log| log.id).as_ref().is_some_and(is_sidecar) {
+            self.logs.new_sidecars.send_if_modified(|nodes| nodes.insert(self.node.clone()));
+        }
+    }
+
     /// The result for a serving node if its fence did not answer in time.
     fn evidence_without_fence(&self, has_log: bool) -> Evidence {
         let last = *self.last.borrow();
@@ -107,6 +115,9 @@ impl HealthProbe for FencedProbe {
             let evidence = inner.probe.check(via, limit).await;
             if evidence != Evidence::Serving {
                 inner.last.send_modify(|last| last.is_current = false);
+                if evidence == Evidence::Hard(Hard::NotServing) && inner.logs.of(&inner.node).is_none() {
+                    tokio::spawn(inner.look_for_sidecar(limit));
+                }
                 return evidence;
             }
             // Read before the query: the fence may accept more epochs before its answer is compared.
@@ -118,6 +129,9 @@ impl HealthProbe for FencedProbe {
             };
             let foreign = inner.fences.is_foreign_report(&inner.node, &state.report);
             inner.last.send_replace(Last { foreign, is_current: true });
+            if state.log.is_none() {
+                inner.logs.new_sidecars.send_if_modified(|nodes| nodes.remove(&inner.node));
+            }
             match state.log {
                 _ if foreign => Evidence::Misconfigured(Misconfigured::ForeignFence),
                 Some(log) => inner.logs.judge(&inner.node, recorded, log, left()).await,
@@ -162,7 +176,7 @@ mod tests {
     use super::*;
     use crate::rules::{
         epoch::{Epoch, Era},
-        health::evidence::{Hard, Soft},
+        health::evidence::Soft,
     };
     use tokio::time::sleep;
 
