@@ -102,8 +102,9 @@ class Cluster:
     def postgres(self, program, *arguments):
         programs = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: float(path.parent.name))
         command = [programs / program, "-D", self.folder / "postgres", *arguments]
-        user = "postgres" if os.geteuid() == 0 else None
-        subprocess.run(command, user=user, cwd="/", check=True, stdout=subprocess.DEVNULL)
+        # With its argument `user`, Python would fork, which a process with threads of gRPC does not always survive.
+        user = ["/usr/sbin/runuser", "-u", "postgres", "--"] if os.geteuid() == 0 else []
+        subprocess.run([*user, *command], cwd="/", check=True, stdout=subprocess.DEVNULL)
 
     def start_database(self):
         options = f"-p {self.port} -h 127.0.0.1 -k {self.folder}/postgres"
