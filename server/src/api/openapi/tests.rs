@@ -66,10 +66,12 @@ fn each_request_keeps_the_name_of_its_function() {
         "lookupReplica",
         "recordCopy",
         "removeReplica",
+        "resyncReplica",
         "searchRepositories",
         "startOperation",
         "streamChanges",
         "streamEvents",
+        "verify",
     ];
     assert_eq!(names, released);
 }
