@@ -52,6 +52,7 @@ use std::process::ExitCode;
 macro_rules! commands {
     ($list:ident: $($($module:ident)::+ => $command:ident,)+) => {
         #[derive(Debug, clap::Subcommand)]
+        #[allow(clippy::large_enum_variant, reason = "a process has one value")]
         enum $list {
             $($command($($module)::+::$command),)+
         }

@@ -64,6 +64,7 @@ use quorate_server::model::RepositoryAccess as _;
 use quorate_server::model::RepositoryList as _;
 use quorate_server::model::RepositoryPage as _;
 use quorate_server::model::RepositoryState as _;
+use quorate_server::model::Resync as _;
 use quorate_server::model::Source as _;
 use quorate_server::model::Status as _;
 use quorate_server::model::Supervisor as _;
@@ -71,6 +72,7 @@ use quorate_server::model::SupervisorState as _;
 use quorate_server::model::UpToDateReplica as _;
 use quorate_server::model::VERSION as _;
 use quorate_server::model::Verdict as _;
+use quorate_server::model::Verification as _;
 use quorate_server::model::Vote as _;
 use quorate_server::model::WhatIf as _;
 use quorate_server::model::ZoneOperation as _;
@@ -88,6 +90,7 @@ use quorate_server::words::number as _;
 use quorate_server::words::parse_duration as _;
 use quorate_server::words::recusal_reason as _;
 use quorate_server::words::short_duration as _;
+use quorate_server::words::size as _;
 use quorate_server::words::vote_reason as _;
 
 fn functions() {
@@ -123,6 +126,7 @@ fn functions() {
     { fn call(a0: &str) -> Result<std::time::Duration, String> { quorate_server::words::parse_duration(a0) } }
     { fn call(a0: &str) -> String { quorate_server::words::recusal_reason(a0) } }
     { fn call(a0: u64) -> String { quorate_server::words::short_duration(a0) } }
+    { fn call(a0: u64) -> String { quorate_server::words::size(a0) } }
     { fn call(a0: &str) -> String { quorate_server::words::vote_reason(a0) } }
 }
 
@@ -146,7 +150,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::Explanation) { match it { quorate_server::model::Explanation { headline: f0, writable: f1, virtual_storage: f2, path: f3, repository: f4, primary: f5, epoch: f6, since: f7, replicas: f8, fixes: f9 } => { let _: (&mut String, &mut bool, &mut String, &mut String, &mut i64, &mut Option<String>, &mut Option<String>, &mut Option<quorate_server::model::PrimaryChange>, &mut Vec<quorate_server::model::Replica>, &mut Vec<String>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9); } } } }
     { fn take(it: &mut quorate_server::model::Failure) { match it { quorate_server::model::Failure { error: f0, retryable: f1 } => { let _: (&mut String, &mut bool) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::FullChange) { match it { quorate_server::model::FullChange { change: f0, at: f1, kind: f2, node: f3, verdict: f4, .. } => { let _: (&mut quorate_server::model::Change, &mut String, &mut quorate_server::model::HistoryKind, &mut Option<String>, &mut Option<quorate_server::model::Verdict>) = (f0, f1, f2, f3, f4); } } } }
-    { fn take(it: &mut quorate_server::model::FullExplanation) { match it { quorate_server::model::FullExplanation { explanation: f0, availability: f1, .. } => { let _: (&mut quorate_server::model::Explanation, &mut Option<quorate_server::model::Availability>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate_server::model::FullExplanation) { match it { quorate_server::model::FullExplanation { explanation: f0, availability: f1, sidecars: f2, .. } => { let _: (&mut quorate_server::model::Explanation, &mut Option<quorate_server::model::Availability>, &mut Option<Vec<String>>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::FullFailure) { match it { quorate_server::model::FullFailure { failure: f0, code: f1, primary: f2, .. } => { let _: (&mut quorate_server::model::Failure, &mut String, &mut Option<quorate_server::model::Primary>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::FullImport) { match it { quorate_server::model::FullImport { virtual_storage: f0, repositories: f1, reason: f2, .. } => { let _: (&mut Option<String>, &mut Vec<quorate_server::model::FullNewRepository>, &mut Option<String>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::FullNewRepository) { match it { quorate_server::model::FullNewRepository { path: f0, replicas: f1, primary: f2, replica_path: f3, .. } => { let _: (&mut String, &mut Vec<String>, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3); } } } }
@@ -182,6 +186,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::RepositoryList) { match it { quorate_server::model::RepositoryList { repositories: f0, next: f1, .. } => { let _: (&mut Vec<quorate_server::model::Repository>, &mut Option<String>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::RepositoryPage) { match it { quorate_server::model::RepositoryPage { repositories: f0, next: f1 } => { let _: (&mut Vec<quorate_server::model::Repository>, &mut Option<i64>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::RepositoryState) { match it { quorate_server::model::RepositoryState::Unavailable {  } => { let _: () = (); } quorate_server::model::RepositoryState::AtRisk {  } => { let _: () = (); } quorate_server::model::RepositoryState::Ok {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate_server::model::Resync) { match it { quorate_server::model::Resync { repository: f0, node: f1, reason: f2, expect: f3, dry_run: f4 } => { let _: (&mut quorate_server::model::Lookup, &mut String, &mut Option<String>, &mut Option<String>, &mut bool) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::model::Source) { match it { quorate_server::model::Source::Memory {  } => { let _: () = (); } quorate_server::model::Source::Database {  } => { let _: () = (); } quorate_server::model::Source::Failsafe {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::model::Status) { match it { quorate_server::model::Status { level: f0, headline: f1, problems: f2, nodes_healthy: f3, nodes: f4, supervisors_voting: f5, supervisors: f6, database_ms: f7, failover: f8, repositories: f9 } => { let _: (&mut quorate_server::model::Level, &mut String, &mut Vec<quorate_server::model::Problem>, &mut usize, &mut usize, &mut usize, &mut usize, &mut Option<u64>, &mut bool, &mut Option<quorate_server::model::Repositories>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9); } } } }
     { fn take(it: &mut quorate_server::model::Supervisor) { match it { quorate_server::model::Supervisor { name: f0, state: f1, reason: f2, version: f3, heartbeat_ms: f4, missing_nodes: f5 } => { let _: (&mut String, &mut quorate_server::model::SupervisorState, &mut Option<String>, &mut String, &mut u64, &mut Vec<String>) = (f0, f1, f2, f3, f4, f5); } } } }
@@ -189,6 +194,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::UpToDateReplica) { match it { quorate_server::model::UpToDateReplica { storage: f0, address: f1, primary: f2, .. } => { let _: (&mut String, &mut String, &mut quorate_server::model::Primary) = (f0, f1, f2); } } } }
     let _: u32 = quorate_server::model::VERSION;
     { fn take(it: &mut quorate_server::model::Verdict) { match it { quorate_server::model::Verdict::Unhealthy {  } => { let _: () = (); } quorate_server::model::Verdict::Undecided {  } => { let _: () = (); } quorate_server::model::Verdict::Healthy {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate_server::model::Verification) { match it { quorate_server::model::Verification { path: f0, virtual_storage: f1, reason: f2, dry_run: f3 } => { let _: (&mut Option<String>, &mut Option<String>, &mut Option<String>, &mut bool) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::Vote) { match it { quorate_server::model::Vote { supervisor: f0, opinion: f1, reason: f2 } => { let _: (&mut String, &mut String, &mut Option<String>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::WhatIf) { match it { quorate_server::model::WhatIf { virtual_storage: f0, storage: f1, primaries: f2, unavailable: f3, moves: f4 } => { let _: (&mut String, &mut String, &mut u64, &mut u64, &mut Vec<quorate_server::model::Move>) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::model::ZoneOperation) { match it { quorate_server::model::ZoneOperation::Assign { node: f0, virtual_storage: f1, zone: f2 } => { let _: (&mut String, &mut Option<String>, &mut Option<String>) = (f0, f1, f2); } quorate_server::model::ZoneOperation::Drain { zone: f0, for_ms: f1 } => { let _: (&mut String, &mut Option<u64>) = (f0, f1); } quorate_server::model::ZoneOperation::Undrain { zone: f0 } => { let _: (&mut String,) = (f0,); } _ => {} } } }
@@ -252,12 +258,14 @@ fn implemented_traits() {
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryList>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryPage>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryState>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Resync>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Source>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Status>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Supervisor>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::SupervisorState>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::UpToDateReplica>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Verdict>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Verification>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Vote>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::WhatIf>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ZoneOperation>(); }
