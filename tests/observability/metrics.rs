@@ -123,8 +123,8 @@ async fn nothing_is_missing(profile: Profile) {
         assert_eq!(recording.value(&m::BULK_FAILOVER_NODES, &["v"]), Some(0.0), "no bulk failover is pending");
     }
     let mut all: BTreeSet<&str> = m::ALL.iter().map(|metric| metric.name).collect();
-    // The router has these, and its own tests check them.
-    all.retain(|name| !name.starts_with("quorate_routed_"));
+    // They need a router or sidecars, whose tests check them.
+    all.retain(|name| !name.starts_with("quorate_routed_") && !name.starts_with("quorate_sidecar_"));
     if profile == Profile::Praefect {
         // Profile `praefect` has no caches, no change feed, no bulk failover and no penalties.
         for metric in [

@@ -9,7 +9,8 @@ use quorate_blobs::proto::{Blob, GetRequest, blobs_client::BlobsClient};
 use rustix::process::Signal;
 use std::{
     fs,
-    net::TcpListener,
+    io::{self, Write as _},
+    net::{TcpListener, TcpStream},
     os::unix::fs::MetadataExt as _,
     path::PathBuf,
     process::{Child, Command, Stdio},
@@ -89,6 +90,15 @@ fn primary(cluster: &Cluster) -> String {
 
 fn replica(cluster: &Cluster) -> &'static str {
     NODES.into_iter().find(|node| *node != primary(cluster)).unwrap()
+}
+
+/// Of a metric, over all sidecars.
+fn sum_of(cluster: &Cluster, metric: &str) -> f64 {
+    let mut socket = TcpStream::connect(("127.0.0.1", cluster.port)).unwrap();
+    socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    let text = io::read_to_string(socket).unwrap();
+    let lines = text.lines().filter(|line| line.starts_with(&format!("quorate_sidecar_{metric}{{")));
+    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
 }
 
 fn dev(cluster: &Cluster, action: &str, node: &str) {
@@ -183,6 +193,7 @@ fn a_node_that_was_stopped_replays_what_it_has_missed() {
     });
     client.put("missed", &[]).unwrap();
     until("the lag is shown", || cluster.ask(&["explain", PATH]).1.contains(&format!("on {old} lags by")));
+    until("the lag is measured", || sum_of(&cluster, "lag_writes") >= 1.0 && sum_of(&cluster, "lag_bytes") >= 1.0);
     dev(&cluster, "restart", &old);
     assert_on_all_nodes_once(&cluster, "missed");
     assert_eq!(fs::metadata(file(&cluster, &old).unwrap()).unwrap().ino(), before, "an import replaces the file");
@@ -198,6 +209,7 @@ fn data_that_was_deleted_is_found_named_and_repaired() {
         assert_eq!(code, 1, "{said}{errors}");
         let is_named = |line: &str| line.contains(&format!("on {node} diverged")) && line.contains(cause);
         until("status names the node", || cluster.ask(&["status"]).1.lines().any(is_named));
+        until("it is measured", || sum_of(&cluster, "diverged") >= 1.0);
         assert_on_all_nodes_once(&cluster, "first");
     }
     let node = replica(&cluster);
