@@ -225,8 +225,9 @@ pub fn upload(megabytes: usize) -> Body {
 
 /// The status and the messages.
 pub async fn received(response: Response<Body>) -> (u32, String) {
-    let body = response.into_body().collect().await.unwrap();
-    let status = body.trailers().unwrap()["grpc-status"].to_str().unwrap().parse().unwrap();
+    let (head, body) = response.into_parts();
+    let body = body.collect().await.unwrap();
+    let status = body.trailers().unwrap_or(&head.headers)["grpc-status"].to_str().unwrap().parse().unwrap();
     (status, String::from_utf8(body.to_bytes().into()).unwrap())
 }
 
