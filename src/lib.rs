@@ -92,6 +92,10 @@ pub mod testing;
 pub mod transport;
 
 #[cfg(feature = "runtime")]
+#[doc(hidden)]
+pub use support::blocking::elsewhere;
+
+#[cfg(feature = "runtime")]
 #[doc(inline)]
 pub use crate::{
     config::{Config, ConfigError},

@@ -1,7 +1,6 @@
 """Notes, with one SQLite file for each tenant, to run behind `quorate sidecar`."""
 
 import argparse
-import hashlib
 import logging
 import marshal
 import os
@@ -12,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -133,10 +133,8 @@ class Snapshots(Store, snap_rpc.SnapshotsServicer):
         return snap.RemoveReply()
 
     def Digest(self, request: snap.DigestRequest, context: grpc.ServicerContext) -> snap.DigestReply:
-        digest = hashlib.sha256()
-        for reply in self.Export(snap.ExportRequest(path=request.path), context):
-            digest.update(reply.data)
-        return snap.DigestReply(digest=digest.digest())
+        rows = (sha256(row.data).digest() for row in self.Export(snap.ExportRequest(path=request.path), context))
+        return snap.DigestReply(digest=sha256(b"".join(rows)).digest())
 
 
 class Auth(grpc.ServerInterceptor):

@@ -19,6 +19,7 @@ use quorate::{
     fencing::FenceRefusal,
     rules::{
         election::WriteFailure,
+        health::Verdict,
         ids::RepositoryId,
         sidecar::{AGE_KEY, CRASHES_KEY, OUTCOME_KEY, Outcome},
     },
@@ -80,6 +81,11 @@ impl Calls {
         let node = node.map_err(|error| Failed::new(Failure::Refused, refusal::of(&error)))?;
         if self.nodes.is_down(node.node()) {
             self.write_failed(&attempt, WriteFailure::Unreachable);
+            // It may just have returned, and this supervisor may be the last to have seen enough good probes.
+            if self.supervisor.health_consensus().is_some_and(|known| known.verdict(node.node()) == Verdict::Healthy) {
+                let node = node.clone();
+                tokio::spawn(async move { node.check_health().await });
+            }
         }
         call.is_idempotent = true;
         let headers = &mut call.head.headers;

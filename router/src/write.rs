@@ -258,7 +258,7 @@ impl Calls {
     pub(super) async fn without_fit_primary(&self, call: &Call, error: &Error) -> Failed {
         if matches!(error, Error::PrimaryOutdated { .. })
             && let Ok(read) = self.supervisor.repository(&call.target).await
-            && read.facts.replicas.iter().any(|one| Some(one.generation) == read.facts.generation && !one.marked)
+            && !read.facts.up_to_date().is_empty()
         {
             return Failed::new(Failure::Pending, refusal::of(error));
         }

@@ -21,6 +21,7 @@ const REMOVED: &str = "its node is not configured";
 
 pub(crate) fn explain(
     snapshot: &ElectionSnapshot,
+    state: RepositoryState,
     since: Option<PrimaryChange>,
     proposer: Option<&Voter>,
     pause: Option<&FailoverPause>,
@@ -29,7 +30,6 @@ pub(crate) fn explain(
 ) -> FullExplanation {
     let (facts, settings) = (&snapshot.facts, &snapshot.settings.settings);
     let (refused, known) = (refusals(facts, settings), verdicts(facts, settings));
-    let state = RepositoryState::of(facts);
     let (found, roles) = (conditions.assess(&state), conditions.roles(&state));
     let behind = |generation: Generation| {
         let missing = facts.generation?.0.saturating_sub(generation.0);
@@ -104,6 +104,7 @@ fn obstacle(found: &Assessment, state: &RepositoryState, conditions: &Conditions
         Obstacle::NoCandidate => "all replicas that could become primary have priority 0".to_owned(),
         Obstacle::NoFailover => "it needs a new primary, and automatic failover is off".to_owned(),
         Obstacle::PrimaryUndecided => "the supervisors have no verdict about its primary".to_owned(),
+        Obstacle::Blocked => "its primary's sidecar serves no call".to_owned(),
         _ => "the database is an older backup".to_owned(),
     };
     Some(format!("No writes: {why}."))

@@ -3,10 +3,10 @@
 use crate::{
     engine::{Error, Shared},
     findings::Kind,
-    link::Link,
+    link::{Link, Outgoing},
     mailbox::{Event, Mailbox, Notice, random},
     payload::Payload,
-    protocol::{Call, CallId, Doubt, Durable, Effect, Input, Lag, Message, Replica, RequestKind, Route, Suspended},
+    protocol::{Call, CallId, Durable, Effect, Input, Lag, Message, Replica, Request, RequestKind, Route, Suspended},
     service,
     snapshot::{self, Fetched},
     store::{self, Head, Store, Trim},
@@ -26,8 +26,8 @@ const LINGER: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// A repository that sends a larger message gets a stream of its own, so that it delays no other.
 const SHARED_BYTES_MAX: u64 = 256 * 1_024;
-const IN_DOUBT: &str =
-    "the primary's data is in doubt, and in-sync replicas that could take over are down, draining or at priority 0";
+const IN_DOUBT: &str = "the primary's data is in doubt, and it waits for in-sync replicas that could take over";
+const ISOLATED: &str = "too few replicas respond to the primary";
 
 enum Snapshot {
     Fetching(AbortHandle),
@@ -41,6 +41,8 @@ struct Driver {
     head: Head,
     /// As last stored.
     durable: Durable,
+    /// Whether operators were told that it serves no call.
+    is_blocked: bool,
     /// They wait until the replica is at rest.
     resting: Vec<oneshot::Sender<()>>,
     callers: HashMap<CallId, mpsc::UnboundedSender<Result<Notice, Error>>>,
@@ -58,9 +60,21 @@ pub(crate) async fn run(
     mailbox: Mailbox,
     mut events: mpsc::UnboundedReceiver<Event>,
 ) {
-    let (head, durable, resting, callers, snapshots, own_links, work, fetches) = Default::default();
-    let mut driver =
-        Driver { shared, path, mailbox, head, durable, resting, callers, snapshots, own_links, work, fetches };
+    let (head, durable, is_blocked, resting, callers, snapshots, own_links, work, fetches) = Default::default();
+    let mut driver = Driver {
+        shared,
+        path,
+        mailbox,
+        head,
+        durable,
+        is_blocked,
+        resting,
+        callers,
+        snapshots,
+        own_links,
+        work,
+        fetches,
+    };
     let served = AssertUnwindSafe(driver.serve(suspended, &mut events)).catch_unwind().await;
     let Err(error) = served.unwrap_or_else(|_| Err(io::Error::other("its task has panicked"))) else { return };
     tracing::error!(%error, path = &*driver.path, "the log of a repository has failed");
@@ -182,12 +196,8 @@ impl Driver {
         if let Some(claim) = durable.fence.as_ref().filter(|_| is_new) {
             self.shared.epochs.store(claim, durable.recorded).await?;
         }
-        if durable.doubt.is_none() {
+        if durable.doubt.is_none() || durable.fence != self.durable.fence {
             self.shared.findings.clear(&self.path, &self.shared.name, Kind::Blocked);
-        }
-        if durable.doubt == Some(Doubt::Outvoted) && self.durable.doubt != durable.doubt {
-            tracing::error!(path = &*self.path, "the replicas agree on another result than this primary's");
-            self.shared.findings.set(&self.path, &self.shared.name, Condition::Outvoted);
         }
         self.durable = durable.clone();
         self.on_disk(move |store, path, _| store.persist(path, &durable)).await
@@ -249,6 +259,9 @@ impl Driver {
     /// Returns the effect's result if that is known at once.
     async fn carry_out(&mut self, effect: Effect<Payload>) -> io::Result<Option<Input<Payload>>> {
         let (shared, path, now) = (Arc::clone(&self.shared), Arc::clone(&self.path), self.shared.now());
+        if matches!(effect, Effect::Release(_) | Effect::Respond(..)) && std::mem::take(&mut self.is_blocked) {
+            shared.findings.clear(&path, &shared.name, Kind::Blocked);
+        }
         match effect {
             Effect::Persist(durable) => self.persist(durable).await?,
             Effect::LogIntent => self.on_disk(|store, path, head| store.set_intent(path, head, true)).await?,
@@ -314,20 +327,36 @@ impl Driver {
                 let method = Some(method).filter(|method| method != service::VERIFY);
                 shared.findings.set(&path, &shared.name, Condition::Diverged { method });
             }
-            Effect::Send(to, message) => self.send(to, message).await?,
-            Effect::Ask(request) => {
-                let waits = matches!(request.kind, RequestKind::InSync) && self.durable.doubt.is_some();
-                if waits || matches!(request.kind, RequestKind::HandOver(_)) {
-                    shared.findings.set(&path, &shared.name, Condition::Blocked(IN_DOUBT.to_owned()));
-                }
-                // The protocol asks again.
-                _ = shared.supervisors.try_send((path, request));
+            Effect::Outvoted(index) => {
+                let entry = self.on_disk(move |store, _, head| store.entries(head.log, index..index + 1)).await;
+                let method = entry.ok().and_then(|mut entry| Some(entry.pop()?.write?.request.method));
+                tracing::error!(path = &*path, method, "the replicas agree on another result than this primary's");
+                let method = method.filter(|method| method != service::VERIFY);
+                shared.findings.set(&path, &shared.name, Condition::Outvoted { method });
             }
+            Effect::Send(to, message) => self.send(to, message, false).await?,
+            Effect::Replay(to, message) => self.send(to, message, true).await?,
+            Effect::Ask(request) => self.ask(request),
         }
         Ok(None)
     }
 
-    async fn send(&mut self, to: Storage, message: Message<Range<u64>>) -> io::Result<()> {
+    fn ask(&mut self, request: Request) {
+        let why = match request.kind {
+            RequestKind::InSync if self.durable.doubt.is_some() => Some(IN_DOUBT),
+            RequestKind::HandOver(_) => Some(IN_DOUBT),
+            RequestKind::Isolated if self.durable.doubt.is_none() => Some(ISOLATED),
+            _ => None,
+        };
+        if let Some(why) = why {
+            self.shared.findings.block(&self.path, &self.shared.name, request.claim.repository, why);
+            self.is_blocked = true;
+        }
+        // The protocol asks again.
+        _ = self.shared.supervisors.try_send((Arc::clone(&self.path), request));
+    }
+
+    async fn send(&mut self, to: Storage, message: Message<Range<u64>>, is_throttled: bool) -> io::Result<()> {
         let (mut indexes, mut entries) = (0..0, Vec::new());
         let message = message.map(|of_message| indexes = of_message);
         if !indexes.is_empty() {
@@ -337,8 +366,8 @@ impl Driver {
             self.own_links.insert(to.clone(), Link::to(&self.shared, to.clone()));
         }
         // Later messages take the same way, or they would overtake the large one.
-        let link = self.own_links.get(&to).cloned().unwrap_or_else(|| self.shared.link(to));
-        link.send((Arc::clone(&self.path), message.map(|()| entries)));
+        let link = self.own_links.get(&to).cloned().unwrap_or_else(|| self.shared.link(to, is_throttled));
+        link.send(Outgoing { path: Arc::clone(&self.path), message: message.map(|()| entries), is_throttled });
         Ok(())
     }
 }

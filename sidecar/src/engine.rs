@@ -12,6 +12,7 @@ use crate::{
     service::{self, Service},
     snapshot::{self, Snapshots, TRANSFERS_MAX},
     store::{Store, Sweeper},
+    throttle::Throttle,
     wire::{self, Hello},
 };
 use bytes::Bytes;
@@ -19,12 +20,12 @@ use futures_util::future::{BoxFuture, join_all};
 use http::{Request, Response};
 use quorate::rules::{
     epoch::{Epoch, Generation},
-    ids::Storage,
-    sidecar::{Command, Condition, Finding, Order, Totals},
+    ids::{RepositoryId, Storage},
+    sidecar::{Command, Finding, Order, Totals},
     time::Timestamp,
 };
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     io,
     path::Path,
     sync::{Arc, Mutex, PoisonError},
@@ -105,8 +106,9 @@ pub(crate) struct Shared {
     pub(crate) repositories: Repositories,
     pub(crate) exports: Semaphore,
     pub(crate) imports: Arc<Semaphore>,
-    pub(crate) exports_free_from: Mutex<Instant>,
-    links: Mutex<HashMap<Storage, Link>>,
+    pub(crate) snapshot_rate: Throttle,
+    pub(crate) replay_rate: Throttle,
+    links: Mutex<HashMap<(Storage, bool), Link>>,
     /// The same moment on the monotonic clock and on the store's.
     opened: Instant,
     opened_at: Timestamp,
@@ -136,7 +138,7 @@ impl Shared {
         work: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let store = Arc::clone(&self.store);
-        tokio::task::spawn_blocking(move || work(&store)).await?
+        quorate::elsewhere(move || work(&store)).await?
     }
 
     pub(crate) fn call(self: &Arc<Self>, path: &str, call: Call<Payload>) -> Caller {
@@ -168,10 +170,10 @@ impl Shared {
         error.map_or(Ok(()), |error| Err(Error::Service(String::from_utf8_lossy(&error).into())))
     }
 
-    /// The link that all repositories share.
-    pub(crate) fn link(self: &Arc<Self>, to: Storage) -> Link {
+    /// The link that all repositories share. Replay has another one, so that its pauses delay no write.
+    pub(crate) fn link(self: &Arc<Self>, to: Storage, is_throttled: bool) -> Link {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        links.entry(to).or_insert_with_key(|to| Link::to(self, to.clone())).clone()
+        links.entry((to, is_throttled)).or_insert_with_key(|(to, _)| Link::to(self, to.clone())).clone()
     }
 }
 
@@ -194,13 +196,16 @@ impl Engine {
             + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let boot = std::fs::read_to_string(BOOT_ID).unwrap_or_else(|_| random().to_string());
+        let boot = options.boot.clone().or_else(|| std::fs::read_to_string(BOOT_ID).ok());
+        let boot = boot.unwrap_or_else(|| random().to_string());
         let store = Store::open(directory, boot)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
         let (Ports { service, snapshots, network, epochs, supervisors }, (_is_open, is_open)) =
             (ports, watch::channel(()));
         let shared = Arc::new(Shared {
             name,
+            snapshot_rate: Throttle::new(options.snapshot_bytes_per_second),
+            replay_rate: Throttle::new(options.snapshot_bytes_per_second),
             options,
             opened_at: store.time()?,
             store: Arc::new(store),
@@ -215,7 +220,6 @@ impl Engine {
             repositories: Repositories::default(),
             exports: Semaphore::new(TRANSFERS_MAX),
             imports: Arc::new(Semaphore::new(TRANSFERS_MAX)),
-            exports_free_from: Mutex::new(Instant::now()),
             links: Mutex::default(),
             opened: Instant::now(),
             is_open,
@@ -328,8 +332,12 @@ impl Engine {
     }
 
     /// Tells operators why a repository does not serve, if that goes on.
-    pub(crate) fn is_blocked(&self, path: &str, why: &str) {
-        self.shared.findings.set(path, &self.shared.name, Condition::Blocked(why.to_owned()));
+    pub(crate) fn is_blocked(&self, path: &str, repository: RepositoryId, why: &str) {
+        self.shared.findings.block(path, &self.shared.name, repository, why);
+    }
+
+    pub(crate) fn blocked(&self) -> BTreeSet<RepositoryId> {
+        self.shared.findings.blocked()
     }
 
     /// Serves a stream that another engine has opened.

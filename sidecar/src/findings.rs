@@ -1,11 +1,11 @@
-//! What operators are told about replicas. It is kept in memory, and no decision depends on it.
+//! What operators are told about replicas. It is kept in memory, and only reports depend on it.
 
 use quorate::rules::{
-    ids::Storage,
+    ids::{RepositoryId, Storage},
     sidecar::{Condition, Finding, Totals},
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -35,7 +35,7 @@ impl Kind {
         match condition {
             Condition::Blocked(_) => Kind::Blocked,
             Condition::Failing(_) => Kind::Failing,
-            Condition::Outvoted | Condition::Diverged { .. } => Kind::Diverged,
+            Condition::Outvoted { .. } | Condition::Diverged { .. } => Kind::Diverged,
             Condition::Importing { .. } => Kind::Importing,
             Condition::Lagging { .. } => Kind::Lagging,
         }
@@ -53,6 +53,14 @@ struct Found {
     updated: Instant,
     /// Of lag: the index that the replica has.
     index: Option<u64>,
+    /// Of a repository that is blocked.
+    repository: Option<RepositoryId>,
+}
+
+impl Found {
+    fn is_shown(&self) -> bool {
+        self.repository.is_none() || self.updated - self.since >= BLOCKED_MIN
+    }
 }
 
 type Table = BTreeMap<String, BTreeMap<(Storage, Kind), Found>>;
@@ -61,10 +69,10 @@ type Table = BTreeMap<String, BTreeMap<(Storage, Kind), Found>>;
 #[derive(Default)]
 pub(crate) struct Findings(Mutex<Table>);
 
-fn insert(table: &mut Table, path: &str, storage: Storage, mut condition: Condition, index: Option<u64>) {
+fn insert<'a>(table: &'a mut Table, path: &str, storage: Storage, mut condition: Condition) -> Option<&'a mut Found> {
     let (kind, now) = (Kind::of(&condition), Instant::now());
     if table.len() >= KEPT_MAX * if kind == Kind::Lagging { 1 } else { 2 } && !table.contains_key(path) {
-        return;
+        return None;
     }
     if let Condition::Failing(why) = &mut condition {
         *why = why.chars().take(TEXT_MAX).collect();
@@ -72,7 +80,8 @@ fn insert(table: &mut Table, path: &str, storage: Storage, mut condition: Condit
     let of_path = table.entry(path.to_owned()).or_default();
     let earlier = of_path.get(&(storage.clone(), kind)).filter(|_| kind != Kind::Diverged);
     let since = earlier.map_or(now, |earlier| earlier.since);
-    of_path.insert((storage, kind), Found { condition, since, updated: now, index });
+    let found = Found { condition, since, updated: now, index: None, repository: None };
+    Some(of_path.entry((storage, kind)).insert_entry(found).into_mut())
 }
 
 impl Findings {
@@ -81,7 +90,24 @@ impl Findings {
     }
 
     pub(crate) fn set(&self, path: &str, storage: &Storage, condition: Condition) {
-        insert(&mut self.table(), path, storage.clone(), condition, None);
+        insert(&mut self.table(), path, storage.clone(), condition);
+    }
+
+    /// A repository serves no call. That is shown if it is said again after a while.
+    pub(crate) fn block(&self, path: &str, storage: &Storage, repository: RepositoryId, why: &str) {
+        if let Some(found) = insert(&mut self.table(), path, storage.clone(), Condition::Blocked(why.to_owned())) {
+            found.repository = Some(repository);
+        }
+    }
+
+    pub(crate) fn blocked(&self) -> BTreeSet<RepositoryId> {
+        let table = self.table();
+        table
+            .values()
+            .flat_map(BTreeMap::values)
+            .filter(|found| found.is_shown())
+            .filter_map(|of| of.repository)
+            .collect()
     }
 
     pub(crate) fn clear(&self, path: &str, storage: &Storage, kind: Kind) {
@@ -99,7 +125,9 @@ impl Findings {
         if let Some(of_path) = table.get_mut(path) {
             of_path.retain(|(storage, kind), _| *kind != Kind::Lagging || lags.iter().any(|(of, ..)| of == storage));
         }
-        lags.into_iter().for_each(|(storage, index, lag)| insert(&mut table, path, storage, lag, Some(index)));
+        for (storage, index, lag) in lags {
+            insert(&mut table, path, storage, lag).into_iter().for_each(|found| found.index = Some(index));
+        }
     }
 
     /// Also drops what has expired.
@@ -110,12 +138,11 @@ impl Findings {
             !of_path.is_empty()
         });
         let all = table.iter().flat_map(|(path, of_path)| of_path.iter().map(move |(key, found)| (path, key, found)));
-        let is_shown = |kind, found: &Found| kind != Kind::Blocked || found.updated - found.since >= BLOCKED_MIN;
-        let mut all: Vec<_> = all.filter(|(_, (_, kind), found)| is_shown(*kind, found)).collect();
+        let mut all: Vec<_> = all.filter(|(.., found)| found.is_shown()).collect();
         for (.., found) in &all {
             match found.condition {
                 Condition::Blocked(_) | Condition::Failing(_) => {}
-                Condition::Outvoted | Condition::Diverged { .. } => totals.diverged += 1,
+                Condition::Outvoted { .. } | Condition::Diverged { .. } => totals.diverged += 1,
                 Condition::Importing { bytes } => {
                     (totals.imports, totals.import_bytes) = (totals.imports + 1, totals.import_bytes + bytes)
                 }

@@ -12,7 +12,7 @@
 //! | `driver` | the task of one repository, which carries out the protocol's effects |
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
 //! | `store` | the logs and request tables on disk, and their expiry |
-//! | `link`, `wire` | streams between engines, and their format |
+//! | `link`, `wire`, `throttle` | streams between engines, their format and their rate |
 //! | `snapshot` | whole repositories: export, import and transfer |
 //! | `findings` | lag, imports and divergence, for operators |
 
@@ -33,11 +33,12 @@ mod repositories;
 mod service;
 mod snapshot;
 mod store;
+mod throttle;
 mod wire;
 
 pub use engine::{Engine, Epochs, Error, Ports};
 pub use link::{Network, Stream};
-pub use node::{Settings, Sidecar, connect};
+pub use node::{Settings, Sidecar, Simulated, connect};
 pub use options::Options;
 pub use payload::Body;
 pub use service::NotSent;

@@ -8,7 +8,7 @@ use crate::{
     store::payloads,
     wire::{self, Hello, unless_stalled},
 };
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use quorate::rules::{backoff::Backoff, ids::Storage, sidecar::Condition};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
@@ -33,7 +33,13 @@ pub trait Network: Send + Sync + 'static {
 }
 
 pub(crate) type Buffered = BufStream<Box<dyn Stream>>;
-type Outgoing = (Arc<str>, Message<Vec<Entry<Payload>>>);
+
+pub(crate) struct Outgoing {
+    pub(crate) path: Arc<str>,
+    pub(crate) message: Message<Vec<Entry<Payload>>>,
+    /// Whether the limit for replay applies.
+    pub(crate) is_throttled: bool,
+}
 
 pub(crate) async fn open(shared: &Shared, to: &Storage, hello: &Hello) -> io::Result<Buffered> {
     let connected = timeout(CONNECT_WITHIN, shared.network.connect(to)).await.map_err(io::Error::from).flatten();
@@ -68,11 +74,11 @@ impl Link {
 async fn run(shared: Arc<Shared>, peer: Storage, mut queue: mpsc::Receiver<Outgoing>) {
     let (mut backoff, mut retry_at) = (RECONNECT, Instant::now());
     while let Some(first) = queue.recv().await {
-        let path = Arc::clone(&first.0);
+        let path = Arc::clone(&first.path);
         if Instant::now() >= retry_at {
             let began = Instant::now();
             if let Ok(stream) = open(&shared, &peer, &Hello::Messages { from: shared.name.clone() }).await {
-                let Err(error) = pump(stream, first, &mut queue).await else { return };
+                let Err(error) = pump(&shared, stream, first, &mut queue).await else { return };
                 tracing::debug!(%error, node = peer.as_str(), "a stream to a replica has ended");
                 shared.repositories.disconnected(None, &peer);
                 if began.elapsed() > CONNECT_WITHIN {
@@ -86,19 +92,26 @@ async fn run(shared: Arc<Shared>, peer: Storage, mut queue: mpsc::Receiver<Outgo
 }
 
 /// Messages that are queued meanwhile share a flush.
-async fn pump(mut stream: Buffered, mut next: Outgoing, queue: &mut mpsc::Receiver<Outgoing>) -> io::Result<()> {
+async fn pump(
+    shared: &Shared,
+    mut stream: Buffered,
+    mut next: Outgoing,
+    queue: &mut mpsc::Receiver<Outgoing>,
+) -> io::Result<()> {
     loop {
-        let (path, message) = next;
-        let mut entries = Vec::new();
+        let Outgoing { path, message, is_throttled } = next;
+        let (mut entries, rate) = (Vec::new(), is_throttled.then_some(&shared.replay_rate));
         let message = message.map(|of_message| {
             entries = of_message;
             entries.len() as u64
         });
         wire::write(&mut stream, &(&*path, message)).await?;
         for mut entry in entries {
-            wire::write(&mut stream, &entry).await?;
+            let frame = wire::encode(&entry)?;
+            OptionFuture::from(rate.map(|rate| rate.pass(frame.len()))).await;
+            wire::write_bytes(&mut stream, &frame).await?;
             for payload in payloads(&mut entry) {
-                wire::write_body(&mut stream, payload).await?;
+                wire::write_body(&mut stream, payload, rate).await?;
             }
         }
         if queue.is_empty() {

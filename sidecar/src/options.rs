@@ -22,12 +22,15 @@ pub struct Options {
     pub import_timeout: Duration,
     /// A repository that is called is verified when this time has passed since its last verification. Default: a day.
     pub verify_interval: Option<Duration>,
-    /// The rate of all snapshots that this node sends. Default: 100 MiB a second.
+    /// The rate of all snapshots that this node sends, and that of its replay to replicas out of sync. Default: 100 MiB a second.
     pub snapshot_bytes_per_second: NonZeroU64,
     /// Methods whose responses may differ between replicas, as `/package.Service/Method`.
     pub volatile_methods: BTreeSet<String>,
     /// Replaces the client's `authorization` on replicas, which may execute a write after its token has expired.
     pub replica_authorization: Option<HeaderValue>,
+    /// Replaces the id of the machine's boot, in simulations.
+    #[doc(hidden)]
+    pub boot: Option<String>,
 }
 
 impl Default for Options {
@@ -43,6 +46,7 @@ impl Default for Options {
             snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
             volatile_methods: BTreeSet::new(),
             replica_authorization: None,
+            boot: None,
         }
     }
 }

@@ -1,20 +1,18 @@
 //! A complete request or response. A large body is a file, so that memory does not grow with the size of a write.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody, combinators::UnsyncBoxBody};
+use quorate::elsewhere;
 use serde::{Deserialize, Serialize};
 use std::{
-    fs, io,
+    fs::{self, File},
+    io::{self, Read as _, Write as _},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-};
-use tokio::{
-    fs::File,
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
 };
 use tower::BoxError;
 use xxhash_rust::xxh3::Xxh3;
@@ -102,13 +100,13 @@ impl SpoolFile {
     }
 
     pub(crate) fn chunks(self: Arc<Self>) -> impl futures_util::Stream<Item = io::Result<Bytes>> {
-        stream::try_unfold((self, None), async |(name, file)| {
-            let mut file = match file {
-                Some(file) => file,
-                None => File::open(name.path()).await?,
+        stream::try_unfold((self, None), async |(name, file): (_, Option<File>)| {
+            let read = move || {
+                let (file, mut chunk) = (file.map_or_else(|| File::open(name.path()), Ok)?, Vec::with_capacity(CHUNK));
+                let length = (&file).take(CHUNK as u64).read_to_end(&mut chunk)?;
+                Ok((length > 0).then(|| (chunk.into(), (name, Some(file)))))
             };
-            let mut chunk = BytesMut::with_capacity(CHUNK);
-            Ok((file.read_buf(&mut chunk).await? > 0).then(|| (chunk.freeze(), (name, Some(file)))))
+            elsewhere(read).await?
         })
     }
 }
@@ -173,35 +171,43 @@ impl Spool {
         }
         match file {
             None => payload.inline = Some(buffer.into()),
-            Some((name, mut file)) => {
-                file.write_all(&buffer).await.map_err(Incomplete::Disk)?;
-                finish(file).await.map_err(Incomplete::Disk)?;
-                payload.file = Some(Arc::new(name));
+            Some(file) => {
+                file.write(buffer.into()).await.map_err(Incomplete::Disk)?;
+                payload.file = Some(file.finish().await.map_err(Incomplete::Disk)?);
             }
         }
         Ok((payload, digest.digest()))
     }
 
-    async fn spill(&self, file: &mut Option<(SpoolFile, File)>, buffer: &mut Vec<u8>) -> io::Result<()> {
-        let (_, file) = match file {
+    async fn spill(&self, file: &mut Option<Spooling>, buffer: &mut Vec<u8>) -> io::Result<()> {
+        let file = match file {
             Some(open) => open,
             None => file.insert(self.create().await?),
         };
-        file.write_all(buffer).await?;
-        buffer.clear();
-        Ok(())
+        file.write(std::mem::take(buffer).into()).await
     }
 
-    pub(crate) async fn create(&self) -> io::Result<(SpoolFile, File)> {
+    pub(crate) async fn create(&self) -> io::Result<Spooling> {
         let name = self.new_name();
         // If this future is dropped, the name must be removed after the file was created.
-        tokio::task::spawn_blocking(|| fs::File::create_new(name.path()).map(|file| (name, file.into()))).await?
+        elsewhere(|| Ok(Spooling { file: Arc::new(File::create_new(name.path())?), name })).await?
     }
 }
 
-/// Syncs a body at once, so that syncing the log does not have to find it.
-pub(crate) async fn finish(mut file: File) -> io::Result<()> {
-    // Only `flush` reports the error of the last write.
-    file.flush().await?;
-    file.sync_data().await
+/// A file that is being written.
+pub(crate) struct Spooling {
+    pub(crate) name: SpoolFile,
+    file: Arc<File>,
+}
+
+impl Spooling {
+    pub(crate) async fn write(&self, bytes: Bytes) -> io::Result<()> {
+        let file = Arc::clone(&self.file);
+        elsewhere(move || (&*file).write_all(&bytes)).await?
+    }
+
+    /// Syncs a body at once, so that syncing the log does not have to find it.
+    pub(crate) async fn finish(self) -> io::Result<Arc<SpoolFile>> {
+        elsewhere(move || self.file.sync_data().map(|()| Arc::new(self.name))).await?
+    }
 }

@@ -3,11 +3,12 @@
 use crate::{
     payload::{self, Payload, Spool},
     protocol::Claim,
+    throttle::Throttle,
 };
-use futures_util::TryStreamExt as _;
+use futures_util::{TryStreamExt as _, future::OptionFuture};
 use quorate::rules::ids::Storage;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::{io, pin::pin, sync::Arc, time::Duration};
+use std::{io, pin::pin, time::Duration};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// Far above an entry with two inline bodies and a megabyte of metadata each.
@@ -65,11 +66,16 @@ pub(crate) async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin
     decode(&read_bytes(from).await?)
 }
 
-pub(crate) async fn write_body(to: &mut (impl AsyncWrite + Unpin), payload: &Payload) -> io::Result<()> {
+pub(crate) async fn write_body(
+    to: &mut (impl AsyncWrite + Unpin),
+    payload: &Payload,
+    rate: Option<&Throttle>,
+) -> io::Result<()> {
     let Some(file) = payload.file.clone() else { return Ok(()) };
     let (mut chunks, mut length) = (pin!(file.chunks()), 0);
     while let Some(chunk) = chunks.try_next().await? {
         length += chunk.len() as u64;
+        OptionFuture::from(rate.map(|rate| rate.pass(chunk.len()))).await;
         unless_stalled(to.write_all(&chunk)).await?;
     }
     if length != payload.length {
@@ -84,15 +90,13 @@ pub(crate) async fn read_body(
     payload: &mut Payload,
 ) -> io::Result<()> {
     if payload.needs_file() {
-        let (name, mut file) = spool.create().await?;
-        let (mut left, mut buffer) = (payload.length, vec![0; payload::CHUNK]);
+        let (file, mut left) = (spool.create().await?, payload.length);
         while left > 0 {
-            let chunk = &mut buffer[..usize::try_from(left).unwrap_or(usize::MAX).min(payload::CHUNK)];
-            left -= unless_stalled(from.read_exact(chunk)).await? as u64;
-            file.write_all(chunk).await?;
+            let mut chunk = vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(payload::CHUNK)];
+            left -= unless_stalled(from.read_exact(&mut chunk)).await? as u64;
+            file.write(chunk.into()).await?;
         }
-        payload::finish(file).await?;
-        payload.file = Some(Arc::new(name));
+        payload.file = Some(file.finish().await?);
     }
     Ok(())
 }

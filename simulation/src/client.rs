@@ -82,6 +82,7 @@ impl Client {
             }
             match self.random.u8(..) {
                 0..120 => self.write().await,
+                120..160 if self.records.has_sidecars() => self.read().await,
                 120..160 => self.write_itself().await,
                 160..200 => self.read().await,
                 200.. => self.look_up().await,
@@ -94,16 +95,21 @@ impl Client {
         let (path, repository) = self.repositories[number].clone();
         let entry = self.records.sent(repository.0);
         let upload = (self.random.u8(..) < 64).then(|| Upload::random(entry, &mut self.random));
+        // The first attempt that may have been applied, with its time. Sidecars know a retry by that.
+        let mut unknown: Option<(String, Instant)> = None;
         for attempt in 1.. {
             let router = self.random.usize(..self.channels.len());
-            let (channel, id) = (self.channels[router].clone(), format!("{entry}.{attempt}"));
+            let (id, sent) = unknown.clone().unwrap_or_else(|| (format!("{entry}.{attempt}"), Instant::now()));
+            let (channel, name) = (self.channels[router].clone(), (&*id, unknown.is_some().then(|| sent.elapsed())));
             let result = match upload {
-                Some(upload) => self.upload(channel, &path, upload, &id).await,
-                None => put(channel, &path, entry, &id, PATIENCE).await,
+                Some(upload) => self.upload(channel, &path, upload, name).await,
+                None => put(channel, &path, entry, name, PATIENCE).await,
             };
             let ending = ending(&result);
-            if ending == Ending::Refused {
+            if ending == Ending::Refused && unknown.is_none() {
                 self.records.attempt_refused(&id);
+            } else if self.records.has_sidecars() {
+                unknown = Some((id, sent));
             }
             self.records.say(format_args!(
                 "c{} writes {entry}{} to {path} by s{}: {}",
@@ -127,9 +133,9 @@ impl Client {
     }
 
     /// Sends its parts with pauses, and sometimes gives up meanwhile.
-    async fn upload(&mut self, router: Channel, path: &str, upload: Upload, id: &str) -> Result<(), Status> {
+    async fn upload(&mut self, router: Channel, path: &str, upload: Upload, name: Name<'_>) -> Result<(), Status> {
         let pause = Duration::from_millis(if self.random.bool() { 0 } else { self.random.u64(..200) });
-        let mut call = named(request(upload.stream(pause), path, PATIENCE), id);
+        let mut call = named(request(upload.stream(pause), path, PATIENCE), name);
         upload.describe(call.metadata_mut());
         let patience = if self.random.u8(..) < 32 { pause * 2 } else { PATIENCE + Duration::from_secs(1) };
         timeout(patience, upload::send(router, call)).await.unwrap_or_else(|_| Err(Status::cancelled("it gives up")))
@@ -208,8 +214,12 @@ impl Client {
             self.last.filter(|_| self.random.bool()).map_or(any, |(number, router, _)| (number, router));
         let (path, repository) = self.repositories[number].clone();
         let sent = Instant::now();
-        let of_primary = self.random.bool();
-        let Ok(log) = list(self.channels[router].clone(), &path, of_primary).await else { return };
+        let (of_primary, shown) = (self.random.bool() || self.records.has_sidecars(), self.records.shown(repository.0));
+        let from = if of_primary { "primary" } else { "replica" };
+        let Ok(log) = list(self.channels[router].clone(), &path, from).await else { return };
+        if self.records.has_sidecars() {
+            return self.records.read(repository.0, &log, sent, shown);
+        }
         if self.records.allows_old_read(sent) {
             return;
         }
@@ -279,25 +289,34 @@ fn request<M>(message: M, path: &str, limit: Duration) -> Request<M> {
     request
 }
 
-/// Names an attempt.
-fn named<M>(mut request: Request<M>, id: &str) -> Request<M> {
+/// The request id of an attempt, and the age of the first one under that id.
+type Name<'a> = (&'a str, Option<Duration>);
+
+fn named<M>(mut request: Request<M>, (id, age): Name<'_>) -> Request<M> {
+    if let Some(age) = age {
+        request.metadata_mut().insert("quorate-request-age", u64::try_from(age.as_millis()).unwrap_or(u64::MAX).into());
+    }
     if let Ok(id) = id.parse() {
         request.metadata_mut().insert("quorate-request-id", id);
     }
     request
 }
 
-pub(crate) async fn put(router: Channel, path: &str, entry: Entry, id: &str, limit: Duration) -> Result<(), Status> {
-    let call = named(request(Blob { key: entry.to_string(), data: Vec::new() }, path, limit), id);
+pub(crate) async fn put(
+    router: Channel,
+    path: &str,
+    entry: Entry,
+    name: Name<'_>,
+    limit: Duration,
+) -> Result<(), Status> {
+    let call = named(request(Blob { key: entry.to_string(), data: Vec::new() }, path, limit), name);
     let answer = timeout(limit + Duration::from_secs(1), BlobsClient::new(router).put(call)).await;
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the router does not answer"))).map(drop)
 }
 
-pub(crate) async fn list(router: Channel, path: &str, of_primary: bool) -> Result<Vec<Entry>, Status> {
+pub(crate) async fn list(router: Channel, path: &str, from: &'static str) -> Result<Vec<Entry>, Status> {
     let mut call = request(ListRequest {}, path, PATIENCE);
-    if of_primary {
-        call.metadata_mut().insert("quorate-read", tonic::metadata::MetadataValue::from_static("primary"));
-    }
+    call.metadata_mut().insert("quorate-read", tonic::metadata::MetadataValue::from_static(from));
     let all = async { read(BlobsClient::new(router).list(call).await?).await };
     timeout(PATIENCE, all).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
 }

@@ -1,8 +1,9 @@
 //! Carries a plan out: faults, losses of data, and operators.
 
 use crate::{
+    disk::Disk,
     network::{Machine, Network},
-    node::{Disk, Node, lock, node_id, virtual_storage},
+    node::{Node, lock, node_id, virtual_storage},
     plan::{Event, Loss, Outage, Phase, Step},
     records::Records,
     seeded,
@@ -293,6 +294,8 @@ impl World {
     }
 
     pub(crate) async fn kill_node(&self, number: usize, lasting: Duration) {
+        // Sometimes with its machine.
+        lock(&self.nodes)[number - 1].disk.boot += u32::from(lasting.as_millis().is_multiple_of(3));
         if let Err(error) = lock(&self.nodes)[number - 1].kill(&self.network) {
             self.records.broken(format_args!("the disk of g{number} cannot be copied: {error}"));
         }
@@ -439,7 +442,7 @@ impl World {
     pub(crate) async fn check(&self) {
         let mut logs = Vec::new();
         for node in lock(&self.nodes).iter() {
-            logs.push(node.disk.logs().clone());
+            logs.push(lock(&node.disk.logs).clone());
         }
         for (_, repository) in self.repositories.iter() {
             for (number, log) in logs.iter().enumerate() {

@@ -70,7 +70,7 @@ pub(crate) fn play(seed: u64, plan: &Plan, folder: &Path, is_printed: bool) -> R
     };
     let system = actix_rt::System::with_tokio_rt(runtime);
     let ended = system.block_on(async {
-        let records = Records::new(is_printed, plan.repeats);
+        let records = Records::new(is_printed, plan.repeats, plan.has_sidecars);
         let mut broken = records.first_broken();
         if is_printed {
             tracing_subscriber::fmt()
@@ -134,12 +134,6 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         began.elapsed() + Duration::from_millis(stepped.unsigned_abs())
     };
     let database = Arc::new(MemoryStore::new(Arc::new(now)));
-    let mut nodes = Vec::new();
-    for number in 1..=plan.nodes {
-        let mut node = Node::new(number, folder)?;
-        node.start(&network, records)?;
-        nodes.push(node);
-    }
     let router = {
         let mut router = RouterOptions::default();
         router.repeatable.extend(plan.repeats.then(|| "/*".to_owned()));
@@ -160,6 +154,12 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         repositories.push((path, created.repository));
     }
     let repositories: Arc<[_]> = repositories.into();
+    let mut nodes = Vec::new();
+    for number in 1..=plan.nodes {
+        let mut node = Node::new(number, folder, repositories.clone())?;
+        node.start(&network, records)?;
+        nodes.push(node);
+    }
     let supervisors = Supervisors {
         network: network.clone(),
         records: records.clone(),
@@ -266,7 +266,9 @@ async fn serve(
         let (router, (path, repository)) = (turn % channels.len(), &repositories[turn % repositories.len()]);
         loop {
             let entry = records.sent(repository.0);
-            let written = put(channels[router].clone(), path, entry, "check", Duration::from_secs(5)).await;
+            let written =
+                put(channels[router].clone(), path, entry, (&format!("check {entry}"), None), Duration::from_secs(5))
+                    .await;
             records.ended(entry, if written.is_ok() { Ending::Acknowledged } else { Ending::Unknown }, 1);
             let Err(status) = written else { break };
             if began.elapsed() > SERVES_WITHIN {

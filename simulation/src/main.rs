@@ -12,11 +12,12 @@
 //! | `records` | what clients were told, and the promises that must hold |
 //! | `database_calls` | checks each election when it is committed, and finds loops without a pause |
 //! | `network`, `seeded`, `memory` | delays, partitions and dead machines; clocks and random numbers; memory in use |
-//! | `node`, `supervisor`, `client`, `follower` | the machines |
+//! | `node`, `sidecar`, `disk`, `supervisor`, `client`, `follower` | the machines |
 //! | `search` | many seeds, and the shortest history that still breaks a promise |
 
 mod client;
 mod database_calls;
+mod disk;
 mod faults;
 mod follower;
 mod history;
@@ -29,6 +30,7 @@ mod records;
 mod reports;
 mod search;
 mod seeded;
+mod sidecar;
 mod supervisor;
 mod upload;
 
@@ -42,7 +44,8 @@ static ALLOCATOR: memory::Counted = memory::Counted;
 const USAGE: &str = "usage: simulation --seeds N [--first SEED]
        simulation --seconds N [--first SEED]
        simulation --find N [--first SEED]      until the first broken promise, N at most
-       simulation --seed SEED [--keep STEP,STEP…] [--log]     one history; --log: to be read";
+       simulation --seed SEED [--keep STEP,STEP…] [--log]     one history; --log: to be read
+       --sidecars: the nodes are sidecars, and have no library";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -57,12 +60,12 @@ fn main() -> ExitCode {
 }
 
 fn run(arguments: &[&str]) -> Result<bool, Box<dyn Error>> {
-    let mut search = Search { first: 1, seeds: None, time: None };
+    let mut search = Search { first: 1, seeds: None, time: None, has_sidecars: false };
     let (mut seed, mut keep, mut is_read, mut finds) = (None, None, false, None);
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
-        if *argument == "--log" {
-            is_read = true;
+        if ["--log", "--sidecars"].contains(argument) {
+            *if *argument == "--log" { &mut is_read } else { &mut search.has_sidecars } = true;
             continue;
         }
         let value = arguments.next().ok_or_else(|| format!("{argument} needs a value"))?;
@@ -84,14 +87,14 @@ fn run(arguments: &[&str]) -> Result<bool, Box<dyn Error>> {
     }
     match seed {
         None if finds.is_some() => Ok(search.find(finds.unwrap_or_default())),
-        Some(seed) => one(seed, keep.as_deref(), is_read),
+        Some(seed) => one(seed, search.has_sidecars, keep.as_deref(), is_read),
         None if search.seeds.is_some() || search.time.is_some() => Ok(search.run()),
         None => Err("--seeds, --seconds or --seed is missing".into()),
     }
 }
 
-fn one(seed: u64, keep: Option<&[usize]>, is_read: bool) -> Result<bool, Box<dyn Error>> {
-    let mut plan = Plan::of(seed);
+fn one(seed: u64, has_sidecars: bool, keep: Option<&[usize]>, is_read: bool) -> Result<bool, Box<dyn Error>> {
+    let mut plan = Plan { has_sidecars, ..Plan::of(seed) };
     if let Some(keep) = keep {
         plan.keep(keep);
     }

@@ -1,18 +1,20 @@
-//! A storage node: `quorate::node` around a service that appends entries to a log for each repository.
+//! A storage node. Unless it is a sidecar, it is `quorate::node` around a service that appends entries to a log for each repository.
 
 use crate::{
+    disk::Disk,
     network::{Machine, Network, Process},
     records::{Entry, Records},
+    sidecar,
     upload::{self, Upload},
 };
 use futures_util::{FutureExt as _, future::BoxFuture, stream};
 use proto::{Blob, GetRequest, ListRequest, PutReply, blobs_client::BlobsClient, blobs_server};
 use quorate::{
-    fencing::{EpochGuard, EpochStore as _, MemoryEpochStore},
+    fencing::EpochGuard,
     node::{ReplicaChannel, ReplicaData, StorageNode, StoredRepository},
     rules::{
         epoch::Epoch,
-        ids::{NodeId, VirtualStorage},
+        ids::{NodeId, RepositoryId, VirtualStorage},
     },
     transport::{
         DialOptions,
@@ -24,7 +26,6 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     error::Error,
-    fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
@@ -52,41 +53,6 @@ pub(crate) fn node_id(number: usize) -> NodeId {
 /// The entries of each repository, in the order in which they were applied.
 pub(crate) type Logs = BTreeMap<i64, Vec<Entry>>;
 
-/// What a node keeps over a restart.
-pub(crate) struct Disk {
-    epochs: Arc<MemoryEpochStore>,
-    /// Has the file with the versions.
-    folder: PathBuf,
-    logs: Arc<Mutex<Logs>>,
-}
-
-impl Disk {
-    pub(crate) fn empty(folder: PathBuf) -> Result<Self, std::io::Error> {
-        fs::create_dir_all(&folder)?;
-        Ok(Self { epochs: Arc::default(), folder, logs: Arc::default() })
-    }
-
-    /// A copy that goes on separately.
-    pub(crate) fn copy(&self, folder: PathBuf) -> Result<Self, std::io::Error> {
-        fs::create_dir_all(&folder)?;
-        for file in fs::read_dir(&self.folder)? {
-            let file = file?;
-            fs::copy(file.path(), folder.join(file.file_name()))?;
-        }
-        let (epochs, logs) = (MemoryEpochStore::clone(&self.epochs), lock(&self.logs).clone());
-        Ok(Self { epochs: Arc::new(epochs), folder, logs: Arc::new(Mutex::new(logs)) })
-    }
-
-    /// The last epoch that the node has accepted.
-    pub(crate) fn last_epoch(&self) -> Option<Epoch> {
-        self.epochs.report().highest
-    }
-
-    pub(crate) fn logs(&self) -> MutexGuard<'_, Logs> {
-        lock(&self.logs)
-    }
-}
-
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -98,12 +64,17 @@ pub(crate) struct Node {
     server: Option<JoinHandle<()>>,
     /// How many disks there were, for the names of their folders.
     disks: usize,
+    repositories: Arc<[(String, RepositoryId)]>,
 }
 
 impl Node {
-    pub(crate) fn new(number: usize, folder: &Path) -> Result<Self, std::io::Error> {
+    pub(crate) fn new(
+        number: usize,
+        folder: &Path,
+        repositories: Arc<[(String, RepositoryId)]>,
+    ) -> Result<Self, std::io::Error> {
         let disk = Disk::empty(folder.join(format!("g{number}-0")))?;
-        Ok(Self { number, disk, server: None, disks: 0 })
+        Ok(Self { number, disk, server: None, disks: 0, repositories })
     }
 
     pub(crate) fn machine(&self) -> Machine {
@@ -116,6 +87,13 @@ impl Node {
 
     pub(crate) fn start(&mut self, network: &Network, records: &Records) -> Result<(), Box<dyn Error>> {
         let (process, accepted) = network.start(self.machine());
+        if records.has_sidecars() {
+            let (logs, repositories) = (Arc::clone(&self.disk.logs), Arc::clone(&self.repositories));
+            let service =
+                sidecar::Service { number: self.number, logs, repositories, process, records: records.clone() };
+            self.server = Some(sidecar::start(service, &self.disk, accepted)?);
+            return Ok(());
+        }
         let options = DialOptions { reconnect_pause_max: Duration::from_millis(100), ..DialOptions::default() };
         let transport = GrpcTransport::new(options)?.with_network(Arc::new(process.clone()));
         let service = Arc::new(Service {
@@ -233,10 +211,18 @@ fn attempt<M>(request: &Request<M>) -> String {
 /// Reads a log, which is one message.
 pub(crate) async fn read(answer: Response<Streaming<Blob>>) -> Result<Vec<Entry>, Status> {
     let blob = answer.into_inner().message().await?.ok_or_else(|| Status::data_loss("the answer is empty"))?;
-    Ok(blob.data.chunks_exact(4).map(|bytes| Entry::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])).collect())
+    Ok(decoded(&blob.data))
 }
 
-fn entry(blob: &Blob) -> Result<Entry, Status> {
+pub(crate) fn decoded(data: &[u8]) -> Vec<Entry> {
+    data.as_chunks().0.iter().copied().map(Entry::from_le_bytes).collect()
+}
+
+pub(crate) fn encoded(log: &[Entry]) -> Vec<u8> {
+    log.iter().flat_map(|entry| entry.to_le_bytes()).collect()
+}
+
+pub(crate) fn entry(blob: &Blob) -> Result<Entry, Status> {
     blob.key.parse().map_err(|_| Status::invalid_argument("the key is no number"))
 }
 
@@ -281,7 +267,7 @@ impl blobs_server::Blobs for Blobs {
         let id = StorageNode::repository(&request)?.id.0;
         self.service.process.work().await;
         let log = lock(&self.service.logs).get(&id).cloned().unwrap_or_default();
-        let data = log.iter().flat_map(|entry| entry.to_le_bytes()).collect();
+        let data = encoded(&log);
         Ok(Response::new(tokio_stream::iter(vec![Ok(Blob { key: String::new(), data })])))
     }
 }

@@ -22,6 +22,8 @@ const PANICS_IN: [StoreOp; 8] = [
 pub(crate) struct Plan {
     pub(crate) supervisors: usize,
     pub(crate) nodes: usize,
+    /// Whether the nodes are sidecars. It does not depend on the seed.
+    pub(crate) has_sidecars: bool,
     pub(crate) repositories: usize,
     pub(crate) clients: usize,
     /// Longest pause of a client between two calls, in milliseconds.
@@ -162,7 +164,18 @@ impl Plan {
         let pause = [20, 50, 200, 1_000][random.usize(..4)];
         let copies_per_node = [1, 4][random.usize(..2)];
         let checks_reports = random.u8(..3) == 0;
-        Plan { supervisors, nodes, repositories, clients, pause, repeats, copies_per_node, checks_reports, phases }
+        Plan {
+            supervisors,
+            nodes,
+            has_sidecars: false,
+            repositories,
+            clients,
+            pause,
+            repeats,
+            copies_per_node,
+            checks_reports,
+            phases,
+        }
     }
 
     /// The numbers of all steps and losses.

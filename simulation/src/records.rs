@@ -60,6 +60,7 @@ struct Shared {
     began: Instant,
     is_printed: bool,
     repeats: bool,
+    has_sidecars: bool,
     state: Mutex<State>,
     broken: watch::Sender<Option<String>>,
 }
@@ -76,6 +77,8 @@ struct State {
     /// The attempts of clients that a node has applied, and those that were said to have no effect.
     applied_attempts: BTreeSet<String>,
     refused_attempts: BTreeSet<String>,
+    /// The longest log of each repository that a read from sidecars has returned.
+    shown: BTreeMap<i64, Vec<Entry>>,
     digest: std::hash::DefaultHasher,
     single_copies: bool,
     old_reads_until: Option<Instant>,
@@ -84,9 +87,9 @@ struct State {
 
 impl Records {
     /// `repeats`: whether writes may be repeated, because the service applies each only once.
-    pub(crate) fn new(is_printed: bool, repeats: bool) -> Self {
+    pub(crate) fn new(is_printed: bool, repeats: bool, has_sidecars: bool) -> Self {
         let (began, state, broken) = (Instant::now(), Mutex::default(), watch::Sender::new(None));
-        Self(Arc::new(Shared { began, is_printed, repeats, state, broken }))
+        Self(Arc::new(Shared { began, is_printed, repeats, has_sidecars, state, broken }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -100,6 +103,10 @@ impl Records {
 
     pub(crate) fn repeats(&self) -> bool {
         self.0.repeats
+    }
+
+    pub(crate) fn has_sidecars(&self) -> bool {
+        self.0.has_sidecars
     }
 
     /// Adds a line to the history.
@@ -269,13 +276,17 @@ impl Records {
         if ending != Ending::Acknowledged {
             return;
         }
+        if nodes < copies {
+            self.broken(format_args!("write {entry} was acknowledged with {nodes} copies instead of {copies}"));
+        }
+        // Their services know no epochs.
+        if self.has_sidecars() {
+            return;
+        }
         let Some((node, epoch)) = applied else {
             return self.broken(format_args!("write {entry} was acknowledged, and no primary has applied it"));
         };
         self.check_kept(entry);
-        if nodes < copies {
-            self.broken(format_args!("write {entry} was acknowledged with {nodes} copies instead of {copies}"));
-        }
         if let Some(lacking) = lacking {
             self.broken(format_args!(
                 "write {entry} was acknowledged, but its primary g{node} of epoch {epoch} lacks the acknowledged write {lacking} to \
@@ -312,10 +323,32 @@ impl Records {
         missing.and_then(|entry| entry.try_into().ok())
     }
 
+    /// The number of entries that reads have shown.
+    pub(crate) fn shown(&self, repository: i64) -> usize {
+        self.state().shown.get(&repository).map_or(0, Vec::len)
+    }
+
+    /// Checks a read from sidecars, before which others had `shown` so much. Each shows a whole log, so calls are linearizable if all
+    /// logs begin alike, each has what had ended before, and the last one passes [`Records::check_log`].
+    pub(crate) fn read(&self, repository: i64, log: &[Entry], sent: Instant, shown: usize) {
+        if let Some(entry) = self.missing(repository, log, sent) {
+            self.broken(format_args!("a read lacks the acknowledged write {entry} to repository {repository}"));
+        }
+        let longest = self.state().shown.get(&repository).cloned().unwrap_or_default();
+        if log.starts_with(&longest) {
+            self.state().shown.insert(repository, log.to_vec());
+        } else if !longest.starts_with(log) || log.len() < shown {
+            self.broken(format_args!("repository {repository} is read as {log:?} after {longest:?}"));
+        }
+    }
+
     /// Checks the log of an up-to-date replica at the end: each acknowledged write is there once and in order, and no refused one.
     pub(crate) fn check_log(&self, node: usize, repository: i64, log: &[Entry]) {
         if let Some(entry) = self.missing(repository, log, Instant::now()) {
             self.broken(format_args!("g{node} has lost the acknowledged write {entry} to repository {repository}"));
+        }
+        if self.has_sidecars() {
+            self.read(repository, log, Instant::now(), self.shown(repository));
         }
         let mut problem = None;
         let state = self.state();

@@ -115,9 +115,9 @@ async fn fail(world: &World, at: &Supervisor, nodes: BTreeSet<usize>) -> Result<
 
 async fn experience(world: &World, router: &Channel, path: &str, repository: RepositoryId) -> Access {
     let entry = world.records.sent(repository.0);
-    let written = put(router.clone(), path, entry, "report", PATIENCE).await;
+    let written = put(router.clone(), path, entry, (&format!("report {entry}"), None), PATIENCE).await;
     world.records.ended(entry, if written.is_ok() { Ending::Acknowledged } else { Ending::Unknown }, 1);
-    let read = timeout(PATIENCE, list(router.clone(), path, false)).await.is_ok_and(|log| log.is_ok());
+    let read = timeout(PATIENCE, list(router.clone(), path, "replica")).await.is_ok_and(|log| log.is_ok());
     world.say(format!("{path}: write {written:?}, read {read}"));
     match (written.is_ok(), read) {
         (true, true) => Access::Writable,

@@ -44,14 +44,15 @@ pub(crate) struct Search {
     /// `None`: as many as fit into the time.
     pub(crate) seeds: Option<u64>,
     pub(crate) time: Option<Duration>,
+    pub(crate) has_sidecars: bool,
 }
 
 /// Plays one history in another process. `keep`: only these steps of its plan.
-fn play(seed: u64, keep: Option<&[usize]>) -> Ended {
+fn play(seed: u64, has_sidecars: bool, keep: Option<&[usize]>) -> Ended {
     let failed = |what: String| Ended { broken: Some(what), ..Ended::default() };
     let child = current_exe().and_then(|program| {
         let mut command = Command::new(program);
-        command.args(["--seed", &seed.to_string()]);
+        command.args(["--seed", &seed.to_string()]).args(has_sidecars.then_some("--sidecars"));
         if let Some(keep) = keep {
             command.args(["--keep", &listed(keep)]);
         }
@@ -123,7 +124,7 @@ impl Search {
                 if is_over(seed) {
                     return;
                 }
-                let ended = play(seed, None);
+                let ended = play(seed, self.has_sidecars, None);
                 if let Some(broken) = ended.broken.as_ref().filter(|_| is_printed) {
                     println!("seed {seed}: {broken}");
                 }
@@ -168,8 +169,10 @@ impl Search {
             return true;
         };
         println!("\nshortening seed {seed}");
-        let (steps, broken) = shortened(Plan::of(seed).numbers(), broken, |steps| play(seed, Some(steps)).broken);
-        println!("{broken}\n\nRead it with: simulation --seed {seed} --keep '{}' --log", listed(&steps));
+        let (steps, broken) =
+            shortened(Plan::of(seed).numbers(), broken, |steps| play(seed, self.has_sidecars, Some(steps)).broken);
+        let kind = if self.has_sidecars { " --sidecars" } else { "" };
+        println!("{broken}\n\nRead it with: simulation{kind} --seed {seed} --keep '{}' --log", listed(&steps));
         false
     }
 

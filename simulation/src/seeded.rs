@@ -55,7 +55,9 @@ mod c_library {
 
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
-        if !IS_SEEDED.load(Relaxed) {
+        // The threads of a sidecar's store change nothing that the history can see.
+        // SAFETY: neither call has arguments.
+        if !IS_SEEDED.load(Relaxed) || unsafe { libc::gettid() != libc::getpid() } {
             // SAFETY: the caller's arguments, passed on.
             return unsafe { syscall(SYS_getrandom, buffer, length, flags) } as isize;
         }

@@ -6,9 +6,8 @@ fn simulation(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_simulation")).args(arguments).output().unwrap()
 }
 
-#[test]
-fn simulated_clusters_keep_all_promises_for_a_minute() {
-    let played = simulation(&["--seconds", "60"]);
+fn keep_all_promises(arguments: &[&str]) {
+    let played = simulation(arguments);
     let text = String::from_utf8_lossy(&played.stdout);
     assert!(
         played.status.success() && text.contains(" histories, "),
@@ -18,12 +17,23 @@ fn simulated_clusters_keep_all_promises_for_a_minute() {
 }
 
 #[test]
+fn simulated_clusters_keep_all_promises_for_a_minute() {
+    keep_all_promises(&["--seconds", "60"]);
+}
+
+#[test]
+fn simulated_sidecars_keep_all_promises_for_a_minute() {
+    keep_all_promises(&["--sidecars", "--seconds", "60"]);
+}
+
+#[test]
 fn a_seed_has_the_same_history_in_every_process() {
     let digest = |seed: &str| {
-        let ended: serde_json::Value = serde_json::from_slice(&simulation(&["--seed", seed]).stdout).unwrap();
+        let arguments: Vec<&str> = ["--seed"].into_iter().chain(seed.split(' ')).collect();
+        let ended: serde_json::Value = serde_json::from_slice(&simulation(&arguments).stdout).unwrap();
         ended["digest"].as_u64().unwrap()
     };
-    let digests = ["7", "44", "69"].map(|seed| {
+    let digests = ["7", "44", "69", "7 --sidecars"].map(|seed| {
         let first = digest(seed);
         assert!((0..3).all(|_| digest(seed) == first), "seed {seed}");
         first

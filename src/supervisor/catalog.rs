@@ -5,10 +5,10 @@ use crate::{
     config::Config,
     error::Error,
     rules::{
-        election::assignment,
+        election::{ElectionFacts, assignment},
         health::Verdict,
-        ids::{NodeId, RepositoryId, VirtualStorage},
-        inspection::{Placement, RepositoryIndex, RepositoryState, StateCount},
+        ids::{NodeId, RepositoryId, Storage, VirtualStorage},
+        inspection::{Placement, RepositoryGroup, RepositoryIndex, RepositoryState, StateCount},
     },
     store::{
         AddedRepository, COUNT_LIMIT, ChangedRepositories, FeedPosition, InspectionStore, ListedRepository,
@@ -29,34 +29,55 @@ const PAGE: u32 = 20_000;
 /// Maximum number of repositories that one call adds.
 const ADDED_MAX: usize = 1_000;
 
+/// The repositories that serve no call, each with the sidecar that says so.
+type Blocked = BTreeSet<(RepositoryId, Storage)>;
+
 /// The states of all repositories, as far as they have been read.
 #[derive(Default)]
 pub(super) struct Catalog {
     index: watch::Sender<RepositoryIndex>,
-    /// Up to where the index has all changes; `None`: it was never complete.
-    position: Mutex<Option<FeedPosition>>,
+    /// Up to where the index has all changes, and what it has of the sidecars' reports; `None`: it was never complete.
+    position: Mutex<Option<(FeedPosition, Blocked)>>,
 }
 
 impl Catalog {
     /// Reads what has changed, or everything. Returns whether the store knows what has changed. One caller reads, and the
     /// others wait for it.
-    async fn refresh(&self, store: &dyn InspectionStore) -> Result<bool, StoreError> {
+    async fn refresh(&self, store: &dyn InspectionStore, blocked: Blocked) -> Result<bool, StoreError> {
         let mut position = self.position.lock().await;
-        let Some(changed) = store.repositories_changed(position.as_ref()).await? else { return Ok(false) };
+        let since = position.as_ref().map(|(since, _)| since);
+        let Some(changed) = store.repositories_changed(since).await? else { return Ok(false) };
         let ChangedRepositories { position: next, repositories } = changed;
-        if let Some(ids) = repositories.filter(|_| position.is_some()) {
-            if !ids.is_empty() {
-                let groups = store.repository_groups(&ids).await?;
-                self.index.send_modify(|index| index.update(ids, groups));
-            }
+        let ids: BTreeSet<RepositoryId> = if let Some((ids, (_, before))) = repositories.zip(position.as_ref()) {
+            ids.into_iter().chain(before.symmetric_difference(&blocked).map(|(id, _)| *id)).collect()
         } else {
             // Changes during the read are found by the next one, because the position is from before.
             *position = None;
             self.index.send_replace(read_all(store).await?);
+            blocked.iter().map(|(id, _)| *id).collect()
+        };
+        if !ids.is_empty() {
+            let groups = read_some(store, &ids, &blocked).await?;
+            self.index.send_modify(|index| index.update(ids, groups));
         }
-        *position = Some(next);
+        *position = Some((next, blocked));
         Ok(true)
     }
+}
+
+/// A later group overrides an earlier one.
+async fn read_some(
+    store: &dyn InspectionStore,
+    ids: &BTreeSet<RepositoryId>,
+    blocked: &Blocked,
+) -> Result<Vec<RepositoryGroup>, StoreError> {
+    let mut groups = store.repository_groups(ids).await?;
+    let reported: BTreeSet<RepositoryId> = blocked.iter().map(|(id, _)| *id).collect();
+    let each = groups.iter().flat_map(|group| group.repositories.iter().map(|id| (*id, &group.state)));
+    let apart = each.filter(|(id, _)| reported.contains(id));
+    let apart = apart.map(|(id, state)| RepositoryGroup::new(state.clone().with_blocked(id, blocked), vec![id]));
+    groups.extend(apart.collect::<Vec<_>>());
+    Ok(groups)
 }
 
 async fn read_all(store: &dyn InspectionStore) -> Result<RepositoryIndex, StoreError> {
@@ -118,7 +139,15 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     async fn refresh_catalog(&self) -> Result<bool, Error> {
         let Some(store) = self.inner.store.inspection_store() else { return Ok(false) };
         let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
-        Ok(timeout(limit, self.inner.catalog.refresh(store)).await.map_err(|_| Error::Timeout(limit))??)
+        let refreshed = self.inner.catalog.refresh(store, self.inner.sidecars.blocked());
+        Ok(timeout(limit, refreshed).await.map_err(|_| Error::Timeout(limit))??)
+    }
+
+    /// The state of a repository that was just read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repository_state(&self, facts: &ElectionFacts) -> RepositoryState {
+        RepositoryState::of(facts).with_blocked(facts.repository, &self.inner.sidecars.blocked())
     }
 
     /// The states of all repositories by primary and up-to-date replicas; `None`: the store has no index.
@@ -151,7 +180,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     ) -> Result<BTreeMap<RepositoryId, RepositoryState>, Error> {
         let mut states = BTreeMap::new();
         if let Some(store) = self.inner.store.inspection_store().filter(|_| !ids.is_empty()) {
-            for group in self.within(store.repository_groups(ids)).await? {
+            for group in self.within(read_some(store, ids, &self.inner.sidecars.blocked())).await? {
                 states.extend(group.repositories.into_iter().map(|id| (id, group.state.clone())));
             }
         }

@@ -10,7 +10,7 @@ use crate::{
         epoch::Epoch,
         failover::FailoverChange,
         ids::{DecisionId, NodeId, Storage},
-        sidecar::successor,
+        sidecar::{HandOver, hand_over},
     },
     store::{CasOutcome, Current, ElectionSnapshot, FailoverBatch, FailoverOutcome, Proposal, StoreError},
     telemetry,
@@ -26,7 +26,7 @@ pub(super) struct Occasion {
     pub(super) why: &'static str,
     /// Whether the change waits for running writes.
     pub(super) drains: bool,
-    /// Whether a sidecar has asked for it, by `rules::sidecar::successor`. It may give the same primary a new epoch.
+    /// Whether a sidecar has asked for it, by `rules::sidecar::hand_over`. It may give the same primary a new epoch.
     pub(super) renews: bool,
 }
 
@@ -80,7 +80,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 return Err(Error::StaleEpoch(Current { epoch: facts.epoch, primary: facts.primary.clone() }));
             }
             let proposer = self.voter().ok_or(Error::Stopped)?;
-            if !is_renewal || successor(facts, settings, &proposer, to).as_ref() != Some(to) {
+            if !is_renewal || hand_over(facts, settings, &proposer, to) != HandOver::Elect {
                 check_switchover(facts, settings, &proposer, to)
                     .map_err(|why| Error::SwitchoverRefused { to: to.clone(), why })?;
             }

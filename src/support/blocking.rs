@@ -7,7 +7,7 @@ use tokio::task::{JoinError, spawn_blocking};
 static AT_ONCE: AtomicBool = AtomicBool::new(false);
 
 /// Runs work on another thread.
-pub(crate) async fn elsewhere<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+pub async fn elsewhere<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     if AT_ONCE.load(Ordering::Relaxed) { Ok(work()) } else { spawn_blocking(work).await }
 }
 

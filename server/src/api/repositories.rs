@@ -158,7 +158,8 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
         let reports = supervisor.sidecar_reports();
         let found = findings(&reports).filter(|(node, found)| node.virtual_storage == *of && found.path == path);
         let sidecars = supervisor.has_sidecars(of).then(|| found.map(|(_, found)| sentence(found)).collect());
-        Ok(explain::explain(&snapshot, last, supervisor.voter().as_ref(), pause.as_ref(), &conditions, sidecars))
+        let (state, voter) = (supervisor.repository_state(&snapshot.facts), supervisor.voter());
+        Ok(explain::explain(&snapshot, state, last, voter.as_ref(), pause.as_ref(), &conditions, sidecars))
     });
     read.await
 }

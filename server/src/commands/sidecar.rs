@@ -75,7 +75,7 @@ pub(super) struct Sidecar {
     /// The transfer of a snapshot breaks off after this time
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = time, help_heading = "Tuning")]
     import_timeout: Duration,
-    /// The rate per second of all snapshots that this node sends
+    /// The rate per second of all snapshots that this node sends, and that of its replay to replicas out of sync
     #[arg(long, value_name = "MIB", default_value = "100", value_parser = mebibytes, help_heading = "Tuning")]
     snapshot_rate: NonZeroU64,
     /// How often repositories in use are verified, which pauses their writes. 0s: never

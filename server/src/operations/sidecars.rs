@@ -113,7 +113,7 @@ fn diverged<C: Clone + Send + Sync + 'static>(
         let is_new = finding.age + ToSidecar::HEARTBEAT / 10 < since.elapsed();
         node.virtual_storage == *of
             && is_new
-            && matches!(finding.condition, Condition::Diverged { .. } | Condition::Outvoted)
+            && matches!(finding.condition, Condition::Diverged { .. } | Condition::Outvoted { .. })
     });
     found.map(|(_, finding)| (finding.path.clone(), sentence(finding))).collect()
 }

@@ -28,6 +28,7 @@ pub(super) fn problems(counts: &AccessCounts, has_sidecars: bool) -> Vec<Problem
                 ("no usable primary, and all candidates have priority 0", "quorate priority NODE 100")
             }
             Obstacle::PrimaryUndecided => ("the supervisors have no verdict about the primary", "quorate nodes"),
+            Obstacle::Blocked => ("the primary's sidecar serves no call", "quorate explain REPO"),
             // The database is a problem of its own.
             _ => return None,
         };

@@ -29,7 +29,7 @@ pub(crate) fn findings(reports: &Reports) -> impl Iterator<Item = (NodeId, &Find
         let reported = reports.iter().filter_map(|(node, report)| Some((node, report.as_ref().ok()?)));
         reported.flat_map(|(by, report)| report.findings.iter().map(move |found| (&by.virtual_storage, found)))
     };
-    let outvoted = all().filter(|(_, found)| found.condition == Condition::Outvoted);
+    let outvoted = all().filter(|(_, found)| matches!(found.condition, Condition::Outvoted { .. }));
     let outvoted: BTreeMap<_, _> = outvoted.map(|(of, found)| ((of, &found.path), found.age)).collect();
     let shown = all().filter(move |(of, found)| {
         let was_right = outvoted.get(&(*of, &found.path)).is_some_and(|age| age.abs_diff(found.age) < VOTE_MAX);
@@ -44,9 +44,11 @@ pub(crate) fn sentence(Finding { path, storage, condition, age }: &Finding) -> S
         Condition::Blocked(why) => format!("{path} on {storage} serves no call for {age}: {why}"),
         Condition::Failing(why) if path.is_empty() => format!("{storage} is not reached for {age}: {why}"),
         Condition::Failing(why) => format!("{path} on {storage} fails for {age}: {why}"),
-        Condition::Outvoted => {
+        Condition::Outvoted { method } => {
+            let write = method.as_ref().map(|method| format!(" on {method}. Is that deterministic?"));
+            let end = write.as_deref().unwrap_or(".");
             format!(
-                "{path} on {storage} diverged {age} ago, as primary, and needed a snapshot: its replicas outvoted it."
+                "{path} on {storage} diverged {age} ago, as primary, and needed a snapshot: its replicas outvoted it{end}"
             )
         }
         Condition::Diverged { method: Some(method) } => format!(

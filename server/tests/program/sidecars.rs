@@ -292,6 +292,43 @@ fn accepting_the_primarys_data_ends_its_wait_for_other_replicas() {
     assert_on_all_nodes_once(&cluster, "first");
 }
 
+/// Has the primary distrust its data. The command fails if no other replica takes over meanwhile.
+fn put_primary_in_doubt(cluster: &Cluster) -> String {
+    let old = primary(cluster);
+    fs::write(file(cluster, &old).unwrap(), "").unwrap();
+    cluster.ask(&["repo", "resync", PATH, "--node", &old, "--yes"]);
+    old
+}
+
+#[test]
+fn a_primary_in_doubt_hands_over_although_all_others_are_draining() {
+    let cluster = cluster(&[]);
+    let old = primary(&cluster);
+    for other in NODES.into_iter().filter(|node| *node != old) {
+        let (code, said, errors) = cluster.ask(&["drain", other, "--yes", "--force", "--reason=test"]);
+        assert_eq!(code, 0, "{said}{errors}");
+    }
+    put_primary_in_doubt(&cluster);
+    until("a write succeeds", || Client::of(&cluster, 0).put("next", &[("quorate-request-id", "next")]).is_ok());
+    assert_on_all_nodes_once(&cluster, "first");
+}
+
+#[test]
+fn a_repository_whose_primary_cannot_hand_over_is_reported_as_unavailable() {
+    let cluster = cluster(&[]);
+    assert_eq!(cluster.ask(&["pause", "--for=10m", "--yes", "--reason=test"]).0, 0);
+    let old = put_primary_in_doubt(&cluster);
+    let says = |command: &[&str], text: &str| until(text, || cluster.ask(command).1.contains(text));
+    says(&["status"], "1 repository is unavailable: the primary's sidecar serves no call");
+    says(&["explain", PATH], "No writes: its primary's sidecar serves no call");
+    says(&["explain", PATH], &format!("on {old} serves no call for"));
+    says(&["dataloss"], "tenant 7");
+    assert_eq!(cluster.ask(&["resume", "--yes"]).0, 0);
+    Client::of(&cluster, 0).put("next", &[]).unwrap();
+    says(&["status"], "1 repository can be written");
+    assert_on_all_nodes_once(&cluster, "first");
+}
+
 #[test]
 fn a_sidecar_does_not_start_beside_a_service_that_has_outlived_the_last_one() {
     let folder = tempfile::tempdir().unwrap();
@@ -337,7 +374,7 @@ fn a_wrong_setup_is_named() {
     let shows = |text: &str| until(text, || ask(&supervisor, &["status"]).1.contains(text));
 
     let first = sidecar("g1");
-    shows("g1 does not serve: its service is not there");
+    shows(&format!("g1 does not serve: its service is not there: tcp://{service}"));
     let runtime = Runtime::new().unwrap();
     runtime.spawn(tonic::transport::Server::builder().add_routes(tonic::service::Routes::default()).serve(service));
     shows("the service has no method quorate.snapshot.v1.Snapshots/Import");

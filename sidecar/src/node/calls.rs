@@ -60,7 +60,7 @@ impl Ended {
             Error::Refused(Refusal::ServiceCrashed) => unavailable(Outcome::Crashed, "the service crashed during it"),
             Error::Refused(Refusal::OutcomeUnknown) => unavailable(
                 Outcome::Unknown,
-                "the service has crashed during it twice, or no node has kept the request ids since its first attempt, as after a divergence",
+                "the service has crashed during it twice, or no node has kept the request ids since its first attempt",
             ),
             Error::TooLarge(_) => Self::new(Outcome::Invalid, Code::ResourceExhausted, error.to_string()),
             Error::Incomplete(_) => Self::invalid(error.to_string()),
@@ -146,7 +146,11 @@ async fn call(node: &Node, request: Request<GrpcBody>) -> Result<Response<GrpcBo
     if let Err(Error::Refused(Refusal::Fenced(known))) = &response
         && (known.primary.is_none() || known.repository != claim.repository)
     {
-        node.engine.is_blocked(&path, "it was removed. Was the database restored? Run `quorate repo remove`");
+        node.engine.is_blocked(
+            &path,
+            claim.repository,
+            "it was removed. Was the database restored? Run `quorate repo remove`",
+        );
     }
     let response = response.map_err(|error| Ended::of(error, &claim))?;
     Ok(marked(response.map(|body| with_outcome(body, claim)), Outcome::Confirmed))

@@ -118,7 +118,8 @@ async fn serve(
             ToSidecar::Heartbeat { is_deciding } => {
                 node.supervisors.with(number, |of| of.deciding_at = is_deciding.then(Instant::now));
                 let ((findings, totals), log) = (node.engine.findings(), node.membership.log());
-                send(outgoing, &FromSidecar::Report(Report { log, problem: node.health.problem(), findings, totals }))?;
+                let (problem, blocked) = (node.health.problem(), node.engine.blocked());
+                send(outgoing, &FromSidecar::Report(Report { log, problem, findings, totals, blocked }))?;
                 while tasks.try_join_next().is_some() {}
                 commands.retain(|_, task| !task.is_finished());
             }

@@ -4,6 +4,7 @@ use super::health::{Cause, Health};
 use crate::{Epochs, protocol::Claim};
 use futures_util::future::BoxFuture;
 use quorate::{
+    elsewhere,
     fencing::{self, EpochRecord, EpochStore, FenceReport, FileEpochStore, Observed, StoreAnswer},
     rules::{
         epoch::{Epoch, Generation, NodeRecords, RecordsQuery},
@@ -36,11 +37,32 @@ fn full_name(hello: &Hello, storage: &Storage) -> String {
     format!("{:?} of {:?} in cluster {}", storage.as_str(), hello.virtual_storage.as_str(), hello.cluster)
 }
 
+/// Stores the name of the virtual storage, unless the file has another.
+fn bind(file: &Path, wanted: &str) -> Result<(), String> {
+    let unusable = |error| format!("{}: {error}", file.display());
+    match fs::read_to_string(file) {
+        Ok(own) if own == wanted => Ok(()),
+        Ok(own) if !own.is_empty() => {
+            Err(format!("it serves virtual storage {own:?}, by {}, and cannot serve {wanted:?}", file.display()))
+        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(error)),
+        _ => fs::write(file, wanted).map_err(unusable),
+    }
+}
+
 impl Membership {
-    pub(super) fn open(name: Storage, directory: &Path, health: Arc<Health>) -> io::Result<Self> {
+    pub(super) fn open(
+        name: Storage,
+        directory: &Path,
+        store: Option<Arc<dyn EpochStore>>,
+        health: Arc<Health>,
+    ) -> io::Result<Self> {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
         created.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
-        let store = FileEpochStore::open(directory.join("epochs")).map_err(io::Error::other)?;
+        let store = match store {
+            Some(store) => store,
+            None => Arc::new(FileEpochStore::open(directory.join("epochs")).map_err(io::Error::other)?),
+        };
         let id = store.log_id().ok_or_else(|| io::Error::other("the epoch log is that of an old node library"))?;
         let id = EpochLogId::new(format!("{LOG_PREFIX}{id}")).map_err(io::Error::other)?;
         let (epochs, virtual_storage) = (Arc::new(EpochLog { store, id }), directory.join("virtual-storage").into());
@@ -78,15 +100,8 @@ impl Membership {
         if let Some(own) = self.epochs.report().cluster.or(known).filter(|own| *own != hello.cluster) {
             return Err(format!("it belongs to cluster {own}, and the supervisor to {}", hello.cluster));
         }
-        let (wanted, unusable) = (hello.virtual_storage.as_str(), |error| format!("{}: {error}", file.display()));
-        match tokio::fs::read_to_string(file).await {
-            Ok(own) if own == wanted => Ok(()),
-            Ok(own) if !own.is_empty() => {
-                Err(format!("it serves virtual storage {own:?}, by {}, and cannot serve {wanted:?}", file.display()))
-            }
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(error)),
-            _ => tokio::fs::write(file, wanted).await.map_err(unusable),
-        }
+        let (file, wanted) = (file.to_owned(), hello.virtual_storage.to_string());
+        elsewhere(move || bind(&file, &wanted)).await.map_err(|error| error.to_string())?
     }
 
     fn joined<T>(&self, read: impl FnOnce(&Hello) -> Result<T, String>) -> Result<T, String> {
@@ -138,7 +153,7 @@ impl Epochs for Membership {
 
 /// An epoch log whose identity says that the node is a sidecar.
 struct EpochLog {
-    store: FileEpochStore,
+    store: Arc<dyn EpochStore>,
     id: EpochLogId,
 }
 

@@ -35,10 +35,10 @@ use membership::Membership;
 use peers::Peers;
 use quorate::{
     config::Secret,
-    fencing::{FenceLayer, FenceServer},
+    fencing::{EpochStore, FenceLayer, FenceServer},
     node::require_token,
     rules::{ids::Storage, sidecar::ToSidecar},
-    transport::DialOptions,
+    transport::{DialOptions, grpc::Network},
 };
 use std::{
     convert::Infallible,
@@ -91,14 +91,24 @@ pub struct Settings {
     pub upload_timeout: Duration,
     /// Those of the engine.
     pub options: Options,
+    #[doc(hidden)]
+    pub simulated: Option<Simulated>,
+}
+
+/// What a simulation replaces.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct Simulated {
+    pub epochs: Arc<dyn EpochStore>,
+    pub network: Arc<dyn Network>,
 }
 
 impl Settings {
     /// The defaults.
     #[must_use]
     pub fn new(name: Storage, directory: PathBuf) -> Self {
-        let (token, dial, options) = Default::default();
-        Self { name, directory, token, dial, upload_timeout: Duration::from_secs(30), options }
+        let (token, dial, options, simulated) = Default::default();
+        Self { name, directory, token, dial, upload_timeout: Duration::from_secs(30), options, simulated }
     }
 }
 
@@ -163,7 +173,8 @@ impl Sidecar {
             + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let Settings { name, directory, token, dial, upload_timeout, options } = settings;
+        let Settings { name, directory, token, dial, upload_timeout, options, simulated } = settings;
+        let (epochs, network) = simulated.map(|of| (of.epochs, of.network)).unzip();
         let (health, plain) = (Arc::new(Health::new()), service::boxed(service));
         let credential = options.replica_authorization.clone();
         let own = service::boxed(plain.clone().map_request(move |mut request: Request<Body>| {
@@ -171,7 +182,7 @@ impl Sidecar {
             request
         }));
         let snapshots = snapshots.unwrap_or_else(|| Arc::new(Methods::new(own.clone())));
-        let membership = Arc::new(Membership::open(name.clone(), &directory, Arc::clone(&health))?);
+        let membership = Arc::new(Membership::open(name.clone(), &directory, epochs, Arc::clone(&health))?);
         let fence = FenceLayer::new(name.clone(), membership.store()).exempt(ToSidecar::METHOD).exempt(peers::METHOD);
         let fence = token.iter().fold(fence, require_token);
         let ((supervisors, requests), suspicious) = (mpsc::channel(REQUESTS_MAX), Arc::clone(&health));
@@ -179,7 +190,7 @@ impl Sidecar {
             suspicious.check_now();
             error
         });
-        let network = Arc::new(Peers::new(Arc::clone(&membership), dial, token)?);
+        let network = Arc::new(Peers::new(Arc::clone(&membership), dial, token, network)?);
         let ports =
             Ports { service, snapshots: Arc::clone(&snapshots), network, epochs: membership.clone(), supervisors };
         let (supervisors, writes, was_called, is_closed) = Default::default();

@@ -10,7 +10,7 @@ use quorate::{
     rules::ids::Storage,
     transport::{
         DialOptions,
-        grpc::{BytesCodec, GrpcTransport},
+        grpc::{self, BytesCodec, GrpcTransport},
     },
 };
 use std::{io, sync::Arc, time::Duration};
@@ -38,9 +38,15 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(membership: Arc<Membership>, dial: DialOptions, token: Option<Secret>) -> io::Result<Self> {
+    pub(super) fn new(
+        membership: Arc<Membership>,
+        dial: DialOptions,
+        token: Option<Secret>,
+        network: Option<Arc<dyn grpc::Network>>,
+    ) -> io::Result<Self> {
         let dial = DialOptions { keepalive: Some(KEEPALIVE.0), keepalive_timeout: KEEPALIVE.1, ..dial };
-        Ok(Self { membership, transport: GrpcTransport::new(dial).map_err(io::Error::other)?, token })
+        let transport = GrpcTransport::new(dial).map_err(io::Error::other)?;
+        Ok(Self { membership, transport: network.into_iter().fold(transport, GrpcTransport::with_network), token })
     }
 }
 

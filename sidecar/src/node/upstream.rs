@@ -50,7 +50,9 @@ impl Pool {
                     status.into()
                 }))
             })),
-            Err(status) if never_arrived(&status) => Err(NotSent(status.into()).into()),
+            Err(status) if never_arrived(&status) => {
+                Err(NotSent(format!("{}: {}", self.address, status.message()).into()).into())
+            }
             Err(status) => Err(status.into()),
         }
     }

@@ -90,7 +90,13 @@ impl Backup {
                     order.joined_at = Some(position);
                 }
             }
-            Kind::Recover { .. } | Kind::Status(_) | Kind::Tail(_) | Kind::Join { .. } | Kind::Superseded => {}
+            Kind::Upheld(dissent) if local.durable.dissent == Some(dissent) => local.upheld(step),
+            Kind::Recover { .. }
+            | Kind::Upheld(_)
+            | Kind::Status(_)
+            | Kind::Tail(_)
+            | Kind::Join { .. }
+            | Kind::Superseded => {}
         }
     }
 
@@ -173,6 +179,7 @@ impl Backup {
             received: local.received().map_or(0, |received| received.index),
             has_gap: self.has_gap,
             is_importing: self.is_importing(local),
+            lacks_service: local.lacks_service,
             recorded: local
                 .durable
                 .recorded

@@ -5,7 +5,7 @@ use super::{
 };
 use quorate::rules::{
     epoch::{Epoch, Generation},
-    ids::Storage,
+    ids::{RepositoryId, Storage},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -16,11 +16,14 @@ use std::{ops::Range, time::Duration};
 pub struct Durable {
     /// The latest election that it has seen.
     pub fence: Option<Claim>,
+    /// The last few repositories that had the path before. Only a restored database names them again.
+    #[serde(default)]
+    pub former: Vec<RepositoryId>,
     /// The latest epoch under which it has served as primary.
     pub led: Option<Epoch>,
     /// Why its position does not count.
     pub doubt: Option<Doubt>,
-    /// The response by which it has diverged.
+    /// The response by which it has diverged, while its log and its request table have all that its service has applied.
     pub dissent: Option<Dissent>,
     /// Whether the log may have records that are not on disk.
     pub is_unsynced: bool,
@@ -221,8 +224,12 @@ pub enum Effect<B> {
     Remove,
     /// Tell operators that this request had another result here than on the primary.
     Diverged(B),
+    /// Tell operators that a majority had another result than this primary for the entry with this index.
+    Outvoted(u64),
     /// Send this to a replica, with the entries of these indexes.
     Send(Storage, Message<Range<u64>>),
+    /// The same at a limited rate, because no call waits for that replica.
+    Replay(Storage, Message<Range<u64>>),
     /// Send this to a supervisor.
     Ask(Request),
 }

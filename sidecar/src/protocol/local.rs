@@ -1,8 +1,8 @@
 //! This node's copy of a repository: its log, and the one thing that its service does to it at a time.
 
 use super::{
-    CallId, Claim, Dissent, Doubt, Durable, Effect, Entry, Executed, History, Position, SnapshotHeader, State, Stored,
-    WINDOW, Write, io::Step,
+    CallId, Claim, Dissent, Doubt, Durable, Effect, Entry, Executed, History, Logged, Position, SnapshotHeader, State,
+    Stored, WINDOW, Write, io::Step,
 };
 use quorate::rules::{
     backoff::Backoff,
@@ -17,6 +17,8 @@ const SYNC_AFTER: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// How often an entry may fail before the replica counts as diverged: for about five seconds.
 const FAILURES_MAX: u32 = 12;
+/// The length of [`Durable::former`].
+const FORMER_MAX: usize = 8;
 
 /// Work that must end before other work begins, whatever happens to the role meanwhile.
 pub(super) enum Task<B> {
@@ -49,6 +51,8 @@ pub(super) struct Local<B> {
     pub(super) task: Option<Task<B>>,
     /// Entries that wait for their replay.
     pending: VecDeque<Entry<B>>,
+    /// Whether the last replay did not reach the service.
+    pub(super) lacks_service: bool,
     failures: u32,
     retry: Backoff,
     retry_at: Timestamp,
@@ -62,8 +66,20 @@ impl<B: Clone> Local<B> {
         if has_intent || (has_rebooted && durable.is_unsynced) {
             durable.doubt.get_or_insert(Doubt::Uncertain);
         }
-        let (task, pending, failures, retry_at, written_at) = Default::default();
-        Self { name, durable, history, task, pending, failures, retry: RETRY, retry_at, written_at, last_id: seed }
+        let (task, pending, lacks_service, failures, retry_at, written_at) = Default::default();
+        Self {
+            name,
+            durable,
+            history,
+            task,
+            pending,
+            lacks_service,
+            failures,
+            retry: RETRY,
+            retry_at,
+            written_at,
+            last_id: seed,
+        }
     }
 
     /// A number that no other call of this function returns, in any process.
@@ -105,7 +121,9 @@ impl<B: Clone> Local<B> {
     pub(super) fn fence(&mut self, step: &mut Step<B>, claim: &Claim) {
         self.forget_pending();
         if self.repository() != Some(claim.repository) {
-            if self.repository().is_some() {
+            if let Some(former) = self.repository() {
+                self.durable.former.insert(0, former);
+                self.durable.former.truncate(FORMER_MAX);
                 // The service keeps the data, with writes that the next request table lacks.
                 self.durable.requests_since = step.now;
             }
@@ -125,7 +143,7 @@ impl<B: Clone> Local<B> {
     fn discard_log(&mut self, step: &mut Step<B>) {
         if self.history.take().is_some() {
             step.emit(Effect::ResetLog { start: None, snapshot: None });
-            self.durable.recorded = None;
+            (self.durable.recorded, self.durable.dissent) = (None, None);
         }
     }
 
@@ -195,15 +213,13 @@ impl<B: Clone> Local<B> {
 
     pub(super) fn replayed(&mut self, step: &mut Step<B>, entry: Entry<B>, executed: Executed<B>) {
         let expected = entry.write.as_ref().and_then(|write| write.digest);
+        self.lacks_service = matches!(executed, Executed::NotSent);
         match executed {
             Executed::Applied { digest, .. } if Some(digest) == expected => {
                 (self.failures, self.retry) = (0, RETRY);
                 self.log(step, entry);
             }
-            Executed::Applied { digest, .. } => {
-                self.durable.dissent = Some(Dissent { position: entry.position, digest });
-                self.diverge(step, entry);
-            }
+            Executed::Applied { response, digest } => self.dissent(step, entry, response, digest),
             Executed::Crashed => self.doubt(step, Doubt::Uncertain),
             Executed::Failed(_) if self.failures >= FAILURES_MAX => self.diverge(step, entry),
             Executed::Failed(_) | Executed::NotSent => {
@@ -217,6 +233,23 @@ impl<B: Clone> Local<B> {
         }
     }
 
+    /// Logs its own response under a position of its own. If it outvotes the primary, retries get that response.
+    fn dissent(&mut self, step: &mut Step<B>, entry: Entry<B>, response: B, digest: u64) {
+        let was_certain = self.state() == State::At(entry.previous);
+        self.diverge(step, entry.clone());
+        if was_certain {
+            let dissent = Dissent { position: entry.position, digest };
+            let write = entry.write.map(|write| Logged { response, digest: Some(digest), ..write });
+            self.log(step, Entry { previous: entry.previous, position: dissent.own(), write });
+            self.persist(step, |durable| durable.dissent = Some(dissent));
+        }
+    }
+
+    /// Its own response counts from now on.
+    pub(super) fn upheld(&mut self, step: &mut Step<B>) {
+        self.persist(step, |durable| (durable.doubt, durable.dissent) = (None, None));
+    }
+
     fn diverge(&mut self, step: &mut Step<B>, entry: Entry<B>) {
         self.doubt(step, Doubt::Diverged);
         entry.write.into_iter().for_each(|write| step.emit(Effect::Diverged(write.request)));
@@ -224,6 +257,7 @@ impl<B: Clone> Local<B> {
 
     /// Begins an import. Until it has succeeded, the data is the old or the new one.
     pub(super) fn import(&mut self, step: &mut Step<B>, ticket: u64, header: SnapshotHeader) {
+        self.durable.dissent = None;
         self.doubt(step, Doubt::Uncertain);
         let requests_since = Timestamp(step.now.0.saturating_sub(header.requests_for));
         self.task =
@@ -253,6 +287,7 @@ impl<B: Clone> Local<B> {
 
     fn forget_pending(&mut self) {
         self.pending.clear();
+        self.lacks_service = false;
         (self.failures, self.retry, self.retry_at) = (0, RETRY, Timestamp::default());
     }
 

@@ -74,6 +74,8 @@ pub enum Kind<E> {
         /// The primary's position when the replica joined.
         position: Position,
     },
+    /// From the primary: it had this response, too, and its log goes on from there.
+    Upheld(Dissent),
     /// To the primary.
     Status(Status),
     /// To a primary that takes over: entries that extend its log.
@@ -99,6 +101,7 @@ impl<E> Message<E> {
             Kind::Tail(entries) => Kind::Tail(read(entries)),
             Kind::Recover { round, state } => Kind::Recover { round, state },
             Kind::Joined { ticket, position } => Kind::Joined { ticket, position },
+            Kind::Upheld(dissent) => Kind::Upheld(dissent),
             Kind::Status(status) => Kind::Status(status),
             Kind::Join { ticket, route } => Kind::Join { ticket, route },
             Kind::Superseded => Kind::Superseded,
@@ -120,6 +123,8 @@ pub struct Status {
     pub has_gap: bool,
     /// Whether its data is about to be replaced. It confirms nothing then.
     pub is_importing: bool,
+    /// Whether its service could not be reached for the next entry.
+    pub lacks_service: bool,
     /// The generation that it has stored under this epoch.
     pub recorded: Option<Generation>,
     /// Its response, if that differed from the primary's.
@@ -133,4 +138,11 @@ pub struct Dissent {
     pub position: Position,
     /// The digest of the response.
     pub digest: u64,
+}
+
+impl Dissent {
+    /// Where the replicas with this response are, instead of the entry's position.
+    pub(super) fn own(self) -> Position {
+        Position { run: self.position.run ^ self.digest.max(1), ..self.position }
+    }
 }

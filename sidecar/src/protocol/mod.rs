@@ -10,6 +10,7 @@
 //! | `takeover` | what a new or restarted primary does before it serves |
 //! | `primary` | executes calls |
 //! | `peer` | replicates the log to one replica |
+//! | `pace` | slows the primary down for a replica that would never catch up |
 //! | `confirmation` | holds responses until their position is confirmed, and keeps the members |
 //! | `requests` | whether a write that is not in the request table may be executed |
 //! | `position`, `messages`, `io` | the vocabulary: of the log, between nodes, and with the driver |
@@ -23,6 +24,7 @@ mod confirmation;
 mod io;
 mod local;
 mod messages;
+mod pace;
 mod peer;
 mod position;
 mod primary;

@@ -119,7 +119,8 @@ impl Peer {
     /// Whether it may confirm in time. A blank replica may, because new repositories are small.
     pub(super) fn is_awaited(&self, history: &History) -> bool {
         let is_blank = self.status.is_some_and(|status| status.state == State::Blank);
-        self.is_connected() && (is_blank || !self.needs_import(history))
+        let has_service = self.status.is_none_or(|status| !status.lacks_service);
+        self.is_connected() && has_service && (is_blank || !self.needs_import(history))
     }
 
     fn is_responsive(&self, now: Timestamp) -> bool {
@@ -140,6 +141,11 @@ impl Peer {
 
     pub(super) fn dissent(&self) -> Option<Dissent> {
         self.status?.dissent
+    }
+
+    /// Its response, if this primary had the same against an earlier one.
+    pub(super) fn upheld(&self, history: &History) -> Option<Dissent> {
+        self.dissent().filter(|dissent| history.contains(dissent.own()))
     }
 
     /// The index after which the log is needed for this replica.
@@ -219,9 +225,15 @@ impl Peer {
     pub(super) fn import<B>(&mut self, step: &mut Step<B>, history: &History, is_vote_open: bool) -> Option<State> {
         let status = self.status.filter(|status| !status.is_importing)?;
         let is_wanted = self.needs_import(history)
+            && self.upheld(history).is_none()
             && self.is_responsive(step.now)
             && (!is_vote_open || step.has_reached(self.stuck_since.after(VOTE_WITHIN)));
         (is_wanted && step.repeats(&mut self.import_at, || self.import.pause())).then_some(status.state)
+    }
+
+    /// The index that it has, if it asks to join and only its lag is in the way.
+    pub(super) fn joining(&self, now: Timestamp) -> Option<u64> {
+        (self.trial.is_some() && self.is_responsive(now) && now >= self.rejoin_at).then_some(self.applied)
     }
 
     pub(super) fn asks_to_join(&mut self, now: Timestamp, ticket: u64, trial: Trial) {

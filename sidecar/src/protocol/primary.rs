@@ -1,11 +1,12 @@
 //! A primary that serves: it executes one write at a time, and replicates its log while the next one runs.
 
 use super::{
-    CallId, Doubt, Effect, Entry, Executed, Kind, Logged, Position, Refusal, Request, RequestKind, Round, Route,
-    SnapshotHeader, Status, Suspended, Write,
+    CallId, Doubt, Effect, Entry, Executed, Kind, Logged, Message, Position, Refusal, Request, RequestKind, Round,
+    Route, SnapshotHeader, Status, Suspended, Write,
     confirmation::{Confirmation, Held, Peers},
     io::Step,
     local::{Local, Task},
+    pace::Pace,
     peer::{Lag, Mark, Peer, Trial, Wanted},
 };
 use quorate::rules::{ids::Storage, time::Timestamp};
@@ -56,6 +57,7 @@ pub(super) struct Primary<B> {
     pub(super) confirmation: Confirmation<B>,
     run: u64,
     peers: Peers,
+    pace: Pace,
     /// The reads in progress, each with the round that began after its arrival.
     reads: BTreeMap<CallId, u64>,
 }
@@ -68,7 +70,8 @@ impl<B: Clone> Primary<B> {
             Some(Suspended { members, round }) => (round.run, Confirmation::new(Some(members), round.number + 1)),
             None => (local.new_id(), Confirmation::new(None, 0)),
         };
-        let mut primary = Self { route: route.clone(), confirmation, run, peers: Peers::new(), reads: BTreeMap::new() };
+        let (peers, pace, reads) = Default::default();
+        let mut primary = Self { route: route.clone(), confirmation, run, peers, pace, reads };
         primary.reroute(step.now, local, route);
         if let Some((previous, position)) = primary.next(local).filter(|_| !is_resumed) {
             local.log(step, Entry { previous, position, write: None });
@@ -166,11 +169,14 @@ impl<B: Clone> Primary<B> {
         };
         if status.state.position().is_some_and(is_forgotten) {
             local.doubt(step, Doubt::Diverged);
+        } else if let Some(dissent) = peer.upheld(history) {
+            step.send(from, &self.route.claim, Kind::Upheld(dissent));
         } else if let Some(dissent) = status.dissent.filter(|dissent| history.contains(dissent.position)) {
             let agreeing = self.peers.values().filter(|peer| peer.dissent() == Some(dissent)).count();
             let voters = self.confirmation.members.as_ref().map_or(self.peers.len() + 1, |members| members.names.len());
             if agreeing * 2 > voters.max(2) {
                 local.doubt(step, Doubt::Outvoted);
+                step.emit(Effect::Outvoted(dissent.position.index));
             }
         }
     }
@@ -221,12 +227,15 @@ impl<B: Clone> Primary<B> {
         if local.task.is_some() {
             return;
         }
+        let joining = self.peers.values().filter_map(|peer| peer.joining(step.now)).max();
+        let may_write = self.pace.admits(step, !queue.writes.is_empty(), head.index, joining);
         if let Some((call, replica)) = queue.exports.pop_front() {
             self.peers.get_mut(&replica).into_iter().for_each(|peer| peer.exported(head));
             let requests_for = step.now.since(local.durable.requests_since);
             step.emit(Effect::Export(call, SnapshotHeader { position: head, requests_for }));
             local.task = Some(Task::Export(call));
         } else if let Some((call, write, _)) = queue.writes.front()
+            && may_write
             && self.confirmation.backlog(head.index) < BACKLOG_MAX
         {
             step.emit(Effect::FindRequest(write.id));
@@ -248,7 +257,9 @@ impl<B: Clone> Primary<B> {
             let wanted =
                 Wanted { round, record: self.confirmation.record(name), is_urgent: self.confirmation.is_waiting() };
             if let Some(append) = peer.append(step, history, &wanted) {
-                step.send(name, claim, append);
+                let message = Message { claim: claim.clone(), kind: append };
+                let is_awaited = self.confirmation.members.is_none() || self.confirmation.is_member(name);
+                step.emit(if is_awaited { Effect::Send } else { Effect::Replay }(name.clone(), message));
             }
             if let Some(replaces) = peer.import(step, history, is_vote_open) {
                 let kind = RequestKind::Import { replica: name.clone(), replaces };

@@ -157,7 +157,10 @@ impl<B: Clone> Replica<B> {
                     backup.removed(step, has_succeeded);
                 }
             }
-            (Input::Resync, _) => local.doubt(step, Doubt::Diverged),
+            (Input::Resync, _) => {
+                local.durable.dissent = None;
+                local.doubt(step, Doubt::Diverged);
+            }
             (Input::Trim { expired, excess }, role) => {
                 let pin = role.primary().and_then(|primary| primary.pin(now));
                 local.trim(step, expired.min(pin.unwrap_or(expired)).max(excess));
@@ -187,7 +190,8 @@ impl<B: Clone> Replica<B> {
 
     /// Whether this is the latest election. A later one than before ends the role.
     fn admits(&mut self, step: &mut Step<B>, claim: &Claim) -> bool {
-        if self.local.durable.fence.as_ref().is_none_or(|known| claim.is_after(known)) {
+        let is_former = self.local.durable.former.contains(&claim.repository);
+        if !is_former && self.local.durable.fence.as_ref().is_none_or(|known| claim.is_after(known)) {
             self.local.fence(step, claim);
             self.change_role(step, Role::idle(None));
             let queued = mem::take(&mut self.queue).into_calls();

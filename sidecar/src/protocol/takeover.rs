@@ -179,6 +179,8 @@ impl Takeover {
                 return false;
             }
             Decision::Serve => {}
+            // Its log has been a history of its own since then.
+            Decision::NewHistory if local.durable.dissent.is_some() => local.upheld(step),
             Decision::NewHistory => {
                 // In a new repository, and before any import, the data has no write that the request table could lack.
                 let is_first = self.is_unwritten && own == State::Blank && local.durable.doubt.is_none();

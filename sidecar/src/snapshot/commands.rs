@@ -8,15 +8,16 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
+    env,
     ffi::OsString,
     fs::{self, File, TryLockError},
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
 };
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::AsyncReadExt as _,
     process::{Child, Command},
 };
 use xxhash_rust::xxh3::Xxh3;
@@ -65,12 +66,11 @@ impl Commands {
     fn change(&self, words: &[OsString], path: &str, mut data: Data) -> BoxFuture<'static, io::Result<()>> {
         let (inputs, words, path) = (Arc::clone(&self.inputs), words.to_vec(), path.to_owned());
         Box::pin(async move {
-            let (name, mut file) = inputs.create().await?;
+            let file = inputs.create().await?;
             while let Some(chunk) = data.try_next().await? {
-                file.write_all(&chunk).await?;
+                file.write(chunk).await?;
             }
-            file.flush().await?;
-            let input = File::open(name.path())?;
+            let input = File::open(file.name.path())?;
             input.try_lock()?;
             Running::start(&words, &path, input.into(), Stdio::null())?.succeeds().await
         })
@@ -126,7 +126,24 @@ fn output(words: &[OsString], path: &str) -> Data {
     }))
 }
 
+/// Whether a program is there, by its path or in `PATH`.
+fn is_found(program: &OsString) -> bool {
+    let (program, paths) = (Path::new(program), env::var_os("PATH").unwrap_or_default());
+    match program.components().count() {
+        1 => env::split_paths(&paths).any(|directory| directory.join(program).is_file()),
+        _ => program.is_file(),
+    }
+}
+
 impl Snapshots for Commands {
+    fn check(&self) -> BoxFuture<'static, io::Result<()>> {
+        let CommandLines { export, import, remove, digest } = &self.lines;
+        let mut programs = [export, import, remove, digest].into_iter().filter_map(|words| words.first());
+        let missing =
+            programs.find(|program| !is_found(program)).map(|program| format!("there is no program {program:?}"));
+        Box::pin(async { missing.map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::NotFound, why))) })
+    }
+
     fn export(&self, path: &str) -> Data {
         output(&self.lines.export, path)
     }

@@ -17,7 +17,7 @@ use std::{io, sync::Arc, time::Duration};
 use tokio::{
     io::AsyncWriteExt as _,
     sync::OwnedSemaphorePermit,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, timeout},
 };
 
 /// How long writes may pause for the first byte of an export.
@@ -44,6 +44,7 @@ pub(crate) async fn serve(
     };
     let failed =
         |error: &io::Error| shared.findings.set(path, &shared.name, Condition::Failing(format!("export: {error}")));
+    tracing::info!(path, index = header.position.index, "an export begins");
     let mut data = shared.snapshots.export(path).inspect_err(failed);
     let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await.map_err(io::Error::from).inspect_err(failed)??;
     drop(pause);
@@ -59,13 +60,13 @@ pub(crate) async fn serve(
         }
         for row in &rows {
             wire::write(&mut stream, &Some(row)).await?;
-            wire::write_body(&mut stream, &row.1).await?;
+            wire::write_body(&mut stream, &row.1, Some(&shared.snapshot_rate)).await?;
         }
     }
     wire::write(&mut stream, &None::<()>).await?;
     while let Some(data_chunk) = next {
         for chunk in data_chunk.chunks(CHUNK) {
-            sleep_until(turn(shared, chunk.len())).await;
+            shared.snapshot_rate.pass(chunk.len()).await;
             wire::write_bytes(&mut stream, chunk).await?;
         }
         unless_stalled(stream.flush()).await?;
@@ -74,14 +75,6 @@ pub(crate) async fn serve(
     shared.findings.clear(path, &shared.name, Kind::Failing);
     wire::write_bytes(&mut stream, &[]).await?;
     unless_stalled(stream.shutdown()).await
-}
-
-/// When so many bytes may be sent. All exports share the rate.
-fn turn(shared: &Shared, bytes: usize) -> Instant {
-    let mut free_from = shared.exports_free_from.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let turn = Instant::now().max(*free_from);
-    *free_from = turn + Duration::from_secs_f64(bytes as f64 / shared.options.snapshot_bytes_per_second.get() as f64);
-    turn
 }
 
 /// A snapshot whose header has arrived.
@@ -103,6 +96,7 @@ pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Resu
 /// Stores the request table under the number of the next log, and has the service import the rest.
 pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, fetched: Fetched) -> io::Result<()> {
     let (Fetched { mut stream, _turn }, began, limit) = (fetched, Instant::now(), shared.options.import_timeout);
+    tracing::info!(path, "an import begins");
     while let Some((id, mut response)) = unless_stalled(wire::read::<Option<(RequestId, Payload)>>(&mut stream)).await?
     {
         wire::read_body(&mut stream, &shared.store.spool, &mut response).await?;
@@ -121,5 +115,7 @@ pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, fetched: 
         bytes += chunk.len() as u64;
         of.findings.set(&name, &of.name, Condition::Importing { bytes });
     };
-    shared.snapshots.import(path, Box::pin(data.inspect_ok(progress))).await
+    shared.snapshots.import(path, Box::pin(data.inspect_ok(progress))).await?;
+    tracing::info!(path, took = ?began.elapsed(), "an import has succeeded");
+    Ok(())
 }

@@ -61,3 +61,13 @@ async fn the_next_process_does_not_start_beside_an_import_of_the_last_one() {
     import.await.unwrap().unwrap();
     assert!(open(directory.path(), "", "").is_ok());
 }
+
+#[tokio::test]
+async fn a_program_that_is_missing_is_named_before_any_snapshot() {
+    let directory = tempfile::tempdir().unwrap();
+    open(directory.path(), "", "").unwrap().check().await.unwrap();
+    let (found, import) = (vec!["sh".into()], vec!["no-such-program".into()]);
+    let lines = CommandLines { export: found.clone(), import, remove: found, digest: Vec::new() };
+    let refused = Commands::open(directory.path().join("other"), lines).unwrap().check().await.unwrap_err();
+    assert_eq!(refused.to_string(), "there is no program \"no-such-program\"");
+}

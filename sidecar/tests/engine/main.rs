@@ -128,6 +128,19 @@ async fn a_restarted_replica_replays_only_what_it_has_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replay_is_throttled() {
+    let cluster = cluster_with(|options| options.snapshot_bytes_per_second = 1_000_000.try_into().unwrap()).await;
+    cluster.kill(2);
+    cluster.append("a", "second").await;
+    cluster.attempt(1, None, request("Append", "a", upload(3))).await.unwrap();
+    let began = std::time::Instant::now();
+    cluster.restart(2).await;
+    cluster.settle("a").await;
+    // A busy machine only makes it longer.
+    assert!(began.elapsed() > Duration::from_secs(2) && imports(&cluster) == [0; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replica_behind_the_start_of_the_log_imports_the_data_with_the_request_table() {
     let cluster = cluster_with(|options| options.log_bytes_max = 100_000).await;
     cluster.kill(2);

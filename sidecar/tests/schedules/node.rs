@@ -238,7 +238,8 @@ impl World {
                 Input::Removed(!world.chance(world.network.lost))
             }),
             Effect::Diverged(_) => self.records.count("divergences"),
-            Effect::Send(to, message) => {
+            Effect::Outvoted(_) => self.records.count("outvoted primaries"),
+            Effect::Send(to, message) | Effect::Replay(to, message) => {
                 let first = disk.start.map_or(0, |start| start.index) + 1;
                 let entry = |index: u64| disk.entries[usize::try_from(index - first).unwrap()].clone();
                 let (message, from) = (message.map(|range| range.map(entry).collect()), self.names[node].clone());

@@ -7,7 +7,7 @@ use crate::{
     service::Method,
     world::{World, ms},
 };
-use quorate_sidecar::protocol::{CallId, Input, State};
+use quorate_sidecar::protocol::{CallId, Claim, Input, State};
 
 fn write(takes: u64) -> Wish {
     Wish::Write { method: Method::Append, takes: ms(takes) }
@@ -120,4 +120,69 @@ fn a_replica_that_is_as_fast_as_the_primary_rejoins_between_long_writes() {
         (0..120).for_each(|_| _ = world.begin(write(500), ms(200_000)));
         assert!(!world.is_in_sync(2) && world.run_until(ms(5_000), |world| world.is_in_sync(2)), "{seed}");
     }
+}
+
+/// Sixteen clients write without a pause. Returns the number of their writes.
+fn saturated(world: &mut World, seconds: u64, is_over: impl Fn(&World) -> bool) -> usize {
+    let (end, before) = (world.now.after(ms(seconds * 1_000)), world.clients.took.len());
+    let mut calls: Vec<u64> = (0..16).map(|_| world.begin(write(10), ms(60_000))).collect();
+    while world.now < end && !is_over(world) {
+        world.run_for(ms(5));
+        for call in &mut calls {
+            if world.clients.took.contains_key(call) {
+                *call = world.begin(write(10), ms(60_000));
+            }
+        }
+    }
+    world.clients.took.len() - before
+}
+
+#[test]
+fn a_replica_that_is_no_faster_than_the_primary_rejoins_while_writes_never_pause() {
+    let mut world = cluster();
+    world.nodes[2].slower_by = ms(1);
+    world.kill(2, false, ms(3_000));
+    saturated(&mut world, 3, |_| false);
+    assert!(!world.is_in_sync(2));
+    saturated(&mut world, 10, |world| world.is_in_sync(2));
+    assert!(world.is_in_sync(2));
+}
+
+#[test]
+fn the_primary_does_not_slow_down_for_a_replica_that_cannot_catch_up() {
+    let mut world = cluster();
+    world.nodes[2].slower_by = ms(30);
+    assert!(saturated(&mut world, 8, |_| false) > 750);
+}
+
+#[test]
+fn an_outvoted_primary_fails_no_write_and_alone_imports() {
+    let mut world = cluster();
+    let imports = world.records.counted("imports");
+    world.nodes[0].disk.data.noise = world.number();
+    let calls = [0; 3].map(|_| world.begin(WRITE, ms(5_000)));
+    world.run_for(ms(5_000));
+    assert_eq!(world.records.counted("outvoted primaries"), 1);
+    assert!(calls.iter().all(|call| world.clients.took.contains_key(call)));
+    recovers(&mut world);
+    assert_eq!(world.records.counted("imports"), imports + 1);
+}
+
+#[test]
+fn a_write_does_not_wait_for_a_replica_whose_service_is_gone() {
+    let mut world = cluster();
+    world.nodes[2].unreachable_until = world.now.after(ms(1_000));
+    assert!(world.completes(WRITE, ms(50)).is_some());
+}
+
+#[test]
+fn a_restored_database_does_not_replace_the_log_by_that_of_an_earlier_repository() {
+    let mut world = cluster();
+    let earlier = world.claim();
+    world.remove();
+    assert!(world.run_until(ms(5_000), |world| world.primary().is_some()));
+    recovers(&mut world);
+    let (before, epoch) = (world.nodes[1].state(), world.claim().epoch.next().unwrap());
+    world.deliver(1, Input::Fence(Claim { epoch, ..earlier }));
+    assert_eq!(world.nodes[1].state(), before);
 }

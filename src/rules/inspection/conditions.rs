@@ -54,6 +54,8 @@ pub enum Obstacle {
     PrimaryUndecided,
     /// The database is stale or does not answer.
     Database,
+    /// Its primary is a sidecar, and says that it serves no call.
+    Blocked,
 }
 
 /// What clients can do with one repository.
@@ -244,8 +246,9 @@ impl Subject<'_> {
     /// The number of replicas, if exactly these are assigned, each could be primary, and one is. Such repositories differ only in the
     /// names of their storages, so one assessment serves all of a size. They are most of the states in a large cluster.
     pub(super) fn intact_size(&self) -> Option<usize> {
-        let RepositoryState { primary, up_to_date, others, assigned, .. } = self.state;
+        let RepositoryState { primary, up_to_date, others, assigned, is_blocked, .. } = self.state;
         let is_intact = assigned.is_none()
+            && !is_blocked
             && others.is_empty()
             && primary.as_ref().is_some_and(|primary| up_to_date.contains(primary))
             && self.candidates(|_| false).count() == up_to_date.len();
@@ -280,7 +283,7 @@ impl Subject<'_> {
     fn without_primary(&self, ready: &BTreeSet<Storage>, fails: impl Fn(&Storage) -> bool) -> Option<Obstacle> {
         let primary = self.state.primary.as_ref();
         if primary.is_some_and(|primary| ready.contains(primary)) {
-            return None;
+            return self.state.is_blocked.then_some(Obstacle::Blocked);
         }
         if self.up_to_date(Verdict::Undecided).any(|(storage, _)| Some(storage) == primary && !fails(storage)) {
             return Some(Obstacle::PrimaryUndecided);

@@ -29,6 +29,8 @@ pub struct RepositoryState {
     pub(super) marked: BTreeSet<Storage>,
     /// The assigned storages; empty: all. `None`: exactly those with a replica on record, which is usual and takes no memory.
     pub(super) assigned: Option<BTreeSet<Storage>>,
+    /// Whether its primary is a sidecar that says that it serves no call. The database does not know that.
+    pub(super) is_blocked: bool,
 }
 
 impl RepositoryState {
@@ -40,7 +42,15 @@ impl RepositoryState {
         up_to_date: BTreeSet<Storage>,
         others: BTreeSet<Storage>,
     ) -> Self {
-        Self { virtual_storage, primary, up_to_date, others, marked: BTreeSet::new(), assigned: None }
+        Self {
+            virtual_storage,
+            primary,
+            up_to_date,
+            others,
+            marked: BTreeSet::new(),
+            assigned: None,
+            is_blocked: false,
+        }
     }
 
     /// Adds the assigned storages, of which none means all, and those with a replica that is marked for deletion.
@@ -48,6 +58,14 @@ impl RepositoryState {
     pub fn with_assignments(mut self, assigned: BTreeSet<Storage>, marked: BTreeSet<Storage>) -> Self {
         self.marked = &marked & &self.others;
         self.assigned = (assigned != self.recorded()).then_some(assigned);
+        self
+    }
+
+    /// Adds what sidecars say: the repositories that serve no call, each with the storage that reports it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_blocked(mut self, repository: RepositoryId, blocked: &BTreeSet<(RepositoryId, Storage)>) -> Self {
+        self.is_blocked = self.primary.clone().is_some_and(|primary| blocked.contains(&(repository, primary)));
         self
     }
 

@@ -8,7 +8,7 @@ pub use control::{Command, FromSidecar, Hello, Order, Reply, Request, RequestKin
 pub use report::{Condition, Finding, Report, Totals};
 
 use super::{
-    election::{ElectionFacts, SwitchoverRefusal, check_switchover},
+    election::{ElectionFacts, Refusal, SwitchoverRefusal, check_switchover},
     epoch::{Epoch, Era, FactsVersion},
     ids::{EpochLogId, RepositoryId, Storage, Voter},
     quorum::{ReplicaSet, WriteQuorum},
@@ -184,18 +184,31 @@ impl State {
     }
 }
 
-/// The storage that is elected when a primary asks to hand over to `wanted`, which may be itself. Any other in-sync replica will do if
-/// `wanted` may not be primary: that one takes over by the same rules.
+/// What becomes of a primary's request to hand over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HandOver {
+    /// The wanted replica gets a new epoch.
+    Elect,
+    /// The primary is recorded as outdated, because an election would prefer it to the wanted replica, and undo the change.
+    StepAside,
+    /// The primary asks again.
+    Wait,
+}
+
+/// Decides about a primary that is no fit source, and asks for `wanted`, which may be itself.
 #[must_use]
-pub fn successor(facts: &ElectionFacts, settings: &Settings, proposer: &Voter, wanted: &Storage) -> Option<Storage> {
-    let is_primary = |storage: &Storage| facts.primary.as_ref() == Some(storage);
+pub fn hand_over(facts: &ElectionFacts, settings: &Settings, proposer: &Voter, wanted: &Storage) -> HandOver {
+    use SwitchoverRefusal::{Draining, NotCandidate, Unassigned};
     match check_switchover(facts, settings, proposer, wanted) {
-        Ok(()) => Some(wanted.clone()),
-        Err(SwitchoverRefusal::Draining | SwitchoverRefusal::Unassigned) if is_primary(wanted) => Some(wanted.clone()),
-        Err(_) => {
-            let mut others = facts.replicas.iter().map(|replica| &replica.storage).filter(|other| !is_primary(other));
-            others.find(|other| check_switchover(facts, settings, proposer, other).is_ok()).cloned()
+        Ok(()) => HandOver::Elect,
+        Err(Draining | Unassigned | NotCandidate(Refusal::NeverPrimary)) => {
+            if facts.primary.as_ref() == Some(wanted) {
+                HandOver::Elect
+            } else {
+                HandOver::StepAside
+            }
         }
+        Err(_) => HandOver::Wait,
     }
 }
 

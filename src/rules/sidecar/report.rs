@@ -1,8 +1,8 @@
-//! What a sidecar tells operators. No decision depends on it.
+//! What a sidecar tells operators. Only reports depend on it.
 
-use crate::rules::ids::{EpochLogId, Storage};
+use crate::rules::ids::{EpochLogId, RepositoryId, Storage};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// The state of one sidecar.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +15,8 @@ pub struct Report {
     pub findings: Vec<Finding>,
     /// Of all findings, listed or not.
     pub totals: Totals,
+    /// The repositories with [`Condition::Blocked`], listed or not.
+    pub blocked: BTreeSet<RepositoryId>,
 }
 
 /// Something about one replica: the sidecar's own, or another of a repository whose primary it is.
@@ -38,7 +40,10 @@ pub enum Condition {
     /// The last snapshot, or the last attempt of a write, has failed for this reason.
     Failing(String),
     /// As primary it had a result that a majority contradicted, so it imports a snapshot or has done so.
-    Outvoted,
+    Outvoted {
+        /// The write that showed it. `None`: a verification did.
+        method: Option<String>,
+    },
     /// Its data or its response differed from the primary's, so it imports a snapshot or has done so.
     Diverged {
         /// The write that showed it. `None`: a verification did.

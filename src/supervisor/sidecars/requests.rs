@@ -5,8 +5,9 @@ use crate::{
     rules::{
         cache::Freshness,
         election::{ElectionFacts, FailedWrites, Primary, Target, WriteFailure},
+        epoch::Generation,
         ids::{NodeId, Storage},
-        sidecar::{Claim, Order, Reply, Request, RequestKind, successor},
+        sidecar::{Claim, HandOver, Order, Reply, Request, RequestKind, hand_over},
     },
     supervisor::{Supervisor, Written, removal::LOST, switchover::Occasion},
 };
@@ -44,9 +45,17 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             }
             RequestKind::HandOver(wanted) => {
                 let proposer = self.voter().ok_or(Error::Stopped)?;
-                let to = successor(facts, &read.settings.settings, &proposer, &wanted).ok_or(Error::NoPrimary)?;
-                let occasion = Occasion { why: "handed_over", drains: false, renews: true };
-                self.change_primary(read, &to, primary.epoch, occasion).await?;
+                match hand_over(facts, &read.settings.settings, &proposer, &wanted) {
+                    HandOver::Elect => {
+                        let occasion = Occasion { why: "handed_over", drains: false, renews: true };
+                        self.change_primary(read, &wanted, primary.epoch, occasion).await?;
+                    }
+                    HandOver::StepAside => {
+                        let behind = facts.generation.map_or(LOST, |latest| Generation(latest.0.saturating_sub(1)));
+                        self.generation_set(claim.repository, primary.fence().as_ref(), &node.storage, behind).await?;
+                    }
+                    HandOver::Wait => return Err(Error::NoPrimary),
+                }
             }
             RequestKind::Isolated => {
                 let lasting = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use crate::{
     actors::NodeHandle,
     rules::{
         backoff::Backoff,
-        ids::{NodeId, VirtualStorage},
+        ids::{NodeId, RepositoryId, Storage, VirtualStorage},
         sidecar::{Command, FromSidecar, Hello, Order, Reply, Report, Request, ToSidecar},
     },
     supervisor::{Supervisor, WeakSupervisor},
@@ -15,7 +15,7 @@ use futures_util::{
     stream::{self, FuturesUnordered},
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -82,6 +82,13 @@ impl Streams {
 
     pub(super) fn reports(&self) -> BTreeMap<NodeId, Result<Report, String>> {
         self.all().values().flatten().map(|(node, sidecar)| (node.clone(), sidecar.report.clone())).collect()
+    }
+
+    /// The repositories that serve no call, each with the sidecar that says so.
+    pub(in crate::supervisor) fn blocked(&self) -> BTreeSet<(RepositoryId, Storage)> {
+        let all = self.all();
+        let reports = all.values().flatten().filter_map(|(node, sidecar)| Some((node, sidecar.report.as_ref().ok()?)));
+        reports.flat_map(|(node, report)| report.blocked.iter().map(|id| (*id, node.storage.clone()))).collect()
     }
 
     /// The primary asks again if it is lost.
