@@ -47,7 +47,8 @@ struct Driver {
     resting: Vec<oneshot::Sender<()>>,
     callers: HashMap<CallId, mpsc::UnboundedSender<Result<Notice, Error>>>,
     snapshots: HashMap<u64, Snapshot>,
-    own_links: HashMap<Storage, Link>,
+    /// With whether they are throttled.
+    own_links: HashMap<(Storage, bool), Link>,
     /// What the service is doing.
     work: JoinSet<Input<Payload>>,
     fetches: JoinSet<()>,
@@ -362,11 +363,12 @@ impl Driver {
         if !indexes.is_empty() {
             entries = self.on_disk(|store, _, head| store.entries(head.log, indexes)).await?;
         }
-        if entries.iter().map(store::size).sum::<u64>() > SHARED_BYTES_MAX && !self.own_links.contains_key(&to) {
-            self.own_links.insert(to.clone(), Link::to(&self.shared, to.clone()));
+        let way = (to, is_throttled);
+        if entries.iter().map(store::size).sum::<u64>() > SHARED_BYTES_MAX && !self.own_links.contains_key(&way) {
+            self.own_links.insert(way.clone(), Link::to(&self.shared, way.0.clone()));
         }
         // Later messages take the same way, or they would overtake the large one.
-        let link = self.own_links.get(&to).cloned().unwrap_or_else(|| self.shared.link(to, is_throttled));
+        let link = self.own_links.get(&way).cloned().unwrap_or_else(|| self.shared.link(way.0, is_throttled));
         link.send(Outgoing { path: Arc::clone(&self.path), message: message.map(|()| entries), is_throttled });
         Ok(())
     }

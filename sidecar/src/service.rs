@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
 use quorate::rules::sidecar::Condition;
-use std::{pin::pin, time::Duration};
+use std::{io, pin::pin, time::Duration};
 use tokio::time::timeout;
 use tonic::Status;
 use tower::{BoxError, Service as _, ServiceExt as _, util::BoxCloneSyncService};
@@ -72,6 +72,7 @@ async fn digest(shared: &Shared, path: &str) -> Executed<Payload> {
     let digest = timeout(shared.options.write_timeout, shared.snapshots.digest(path)).await;
     match digest.map_err(Into::into).flatten() {
         Ok(digest) => Executed::Applied { response: Payload::of(Bytes::new()), digest: xxh3_64(&digest) },
+        Err(error) if error.kind() == io::ErrorKind::NotConnected => Executed::NotSent,
         Err(error) => Executed::Failed(Payload::of(error.to_string().into())),
     }
 }

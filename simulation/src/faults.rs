@@ -440,10 +440,17 @@ impl World {
 
     /// The checks at the end, when nothing is written any more.
     pub(crate) async fn check(&self) {
-        let mut logs = Vec::new();
-        for node in lock(&self.nodes).iter() {
-            logs.push(lock(&node.disk.logs).clone());
+        let read = || lock(&self.nodes).iter().map(|node| lock(&node.disk.logs).clone()).collect::<Vec<_>>();
+        // Behind sidecars a write runs to its end, also if its client has given up.
+        let are_equal = async {
+            while self.records.has_sidecars() && read().windows(2).any(|pair| pair[0] != pair[1]) {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        if timeout(WHOLE_WITHIN, are_equal).await.is_err() {
+            self.records.broken(format_args!("the replicas differ {WHOLE_WITHIN:?} after the last write"));
         }
+        let logs = read();
         for (_, repository) in self.repositories.iter() {
             for (number, log) in logs.iter().enumerate() {
                 self.records.check_log(number + 1, repository.0, log.get(&repository.0).map_or(&[][..], Vec::as_slice));

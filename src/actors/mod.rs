@@ -53,7 +53,7 @@ pub use health::node::{NodeActor, NodeSpec};
 pub use health::node_handle::{NodeEndpoint, NodeHandle};
 pub use health::notifier::{Notifier, SUBSCRIBERS_MAX, Subscribers};
 pub use relay::Relay;
-pub(crate) use replication::{FirstElection, ReplicationState, Replicator, ReplicatorConfig, StartTransfer, Transfer};
+pub(crate) use replication::{NewPrimary, ReplicationState, Replicator, ReplicatorConfig, StartTransfer, Transfer};
 pub use replication::{NoNodeProtocol, ReplicationEvent, ReplicationFailure, ReplicationProgress, TransferError};
 pub use shared_state::{LocalView, NodeState, SharedState};
 

@@ -3,7 +3,7 @@
 use super::{Supervisor, WeakSupervisor, handover::Handover, node_list::NodeList};
 use crate::{
     actors::{
-        Change, ChildSpec, ConfiguredNodes, ElectorConfig, FirstElection, NodeHandle, Relay, ReplicationProgress,
+        Change, ChildSpec, ConfiguredNodes, ElectorConfig, NewPrimary, NodeHandle, Relay, ReplicationProgress,
         ReplicationState, Replicator, ReplicatorConfig, StartTransfer, Transfer,
     },
     config::{ConfigError, Problem},
@@ -222,8 +222,9 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
             attempt: replica.attempt,
         };
         let (transfer, store, limit) = (Arc::clone(&self.transfer), Arc::clone(&self.store), self.timeout);
-        let elector = replica.fence.is_none().then(|| self.elector.clone());
         let of_sidecars = self.is_of_sidecars(replica).then(|| self.supervisor.clone());
+        let epoch = replica.fence.as_ref().map(|fence| fence.epoch);
+        let elector = (epoch.is_none() || of_sidecars.is_some()).then(|| self.elector.clone());
         // Also calls the method inside the future, so that its panic is caught.
         Some(Box::pin(async move {
             if let Some(primary) = other {
@@ -243,13 +244,13 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
                     supervisor.upgrade()?.catch_up(claim, target.storage()).await.map_err(Into::into)
                 }
             };
-            // Nodes copy only under an epoch, and nobody may look this repository up.
+            // Nodes copy only under an epoch, sidecars only from an up-to-date primary, and nobody may look this repository up.
             if let (Err(_), Some(elector)) = (&copied, elector)
                 && let Ok(Some(Ok(found))) =
                     timeout(limit, elector.send(GetPrimary { target, freshness: Freshness::Latest })).await
-                && found.epoch.is_some()
+                && found.epoch > epoch
             {
-                return Err(FirstElection.into());
+                return Err(NewPrimary.into());
             }
             copied
         }))

@@ -292,6 +292,19 @@ fn accepting_the_primarys_data_ends_its_wait_for_other_replicas() {
     assert_on_all_nodes_once(&cluster, "first");
 }
 
+#[test]
+fn an_idle_repository_whose_primary_has_lost_its_data_is_repaired() {
+    let cluster = cluster(&[]);
+    let old = primary(&cluster);
+    assert_eq!(cluster.ask(&["pause", "--yes", "--reason=test"]).0, 0);
+    dev(&cluster, "kill", &old);
+    fs::remove_dir_all(cluster.folder().join(&old)).unwrap();
+    dev(&cluster, "restart", &old);
+    until("it is back without its data", || cluster.ask(&["explain", PATH]).1.contains("its data was lost"));
+    assert_eq!(cluster.ask(&["resume", "--yes"]).0, 0);
+    assert_on_all_nodes_once(&cluster, "first");
+}
+
 /// Has the primary distrust its data. The command fails if no other replica takes over meanwhile.
 fn put_primary_in_doubt(cluster: &Cluster) -> String {
     let old = primary(cluster);
@@ -305,9 +318,9 @@ fn a_primary_in_doubt_hands_over_although_all_others_are_draining() {
     let cluster = cluster(&[]);
     let old = primary(&cluster);
     for other in NODES.into_iter().filter(|node| *node != old) {
-        let (code, said, errors) = cluster.ask(&["drain", other, "--yes", "--force", "--reason=test"]);
-        assert_eq!(code, 0, "{said}{errors}");
+        cluster.ask(&["drain", other, "--yes", "--reason=test"]);
     }
+    until("both are draining", || cluster.ask(&["nodes"]).1.matches("draining").count() >= 2);
     put_primary_in_doubt(&cluster);
     until("a write succeeds", || Client::of(&cluster, 0).put("next", &[("quorate-request-id", "next")]).is_ok());
     assert_on_all_nodes_once(&cluster, "first");

@@ -5,7 +5,7 @@ use super::{
 };
 use quorate::rules::{
     epoch::{Epoch, Generation},
-    ids::{RepositoryId, Storage},
+    ids::Storage,
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -16,9 +16,9 @@ use std::{ops::Range, time::Duration};
 pub struct Durable {
     /// The latest election that it has seen.
     pub fence: Option<Claim>,
-    /// The last few repositories that had the path before. Only a restored database names them again.
+    /// For [`State::Inherited`].
     #[serde(default)]
-    pub former: Vec<RepositoryId>,
+    pub inherited: Option<Position>,
     /// The latest epoch under which it has served as primary.
     pub led: Option<Epoch>,
     /// Why its position does not count.

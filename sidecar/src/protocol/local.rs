@@ -17,8 +17,6 @@ const SYNC_AFTER: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// How often an entry may fail before the replica counts as diverged: for about five seconds.
 const FAILURES_MAX: u32 = 12;
-/// The length of [`Durable::former`].
-const FORMER_MAX: usize = 8;
 
 /// Work that must end before other work begins, whatever happens to the role meanwhile.
 pub(super) enum Task<B> {
@@ -90,7 +88,7 @@ impl<B: Clone> Local<B> {
 
     pub(super) fn state(&self) -> State {
         match (&self.history, self.durable.doubt) {
-            (None, _) => State::Blank,
+            (None, _) => self.durable.inherited.map_or(State::Blank, State::Inherited),
             (Some(_), Some(doubt)) => State::Doubtful(doubt),
             (Some(history), None) => State::At(history.head()),
         }
@@ -120,10 +118,14 @@ impl<B: Clone> Local<B> {
     /// Stores a later election.
     pub(super) fn fence(&mut self, step: &mut Step<B>, claim: &Claim) {
         self.forget_pending();
-        if self.repository() != Some(claim.repository) {
-            if let Some(former) = self.repository() {
-                self.durable.former.insert(0, former);
-                self.durable.former.truncate(FORMER_MAX);
+        // A restored database issues ids again.
+        let was_removed = self.durable.fence.as_ref().is_some_and(|known| known.primary.is_none());
+        if was_removed || self.repository() != Some(claim.repository) {
+            if let Some(known) = &self.durable.fence {
+                // It was not removed, so a restored database may have forgotten it.
+                let is_forgotten = !was_removed && known.epoch.era() < claim.epoch.era();
+                let reached = self.history.as_ref().map(History::head).or(self.durable.inherited);
+                self.persist(step, |durable| durable.inherited = reached.filter(|_| is_forgotten));
                 // The service keeps the data, with writes that the next request table lacks.
                 self.durable.requests_since = step.now;
             }
@@ -135,6 +137,7 @@ impl<B: Clone> Local<B> {
     /// The log goes first, so that no position outlives the data.
     pub(super) fn remove(&mut self, step: &mut Step<B>) {
         self.discard_log(step);
+        self.durable.inherited = None;
         self.doubt(step, Doubt::Uncertain);
         self.task = Some(Task::Remove);
         step.emit(Effect::Remove);
@@ -165,7 +168,7 @@ impl<B: Clone> Local<B> {
             self.doubt(step, Doubt::Uncertain);
         }
         step.emit(Effect::ResetLog { start: Some(position), snapshot });
-        (self.history, self.durable.dissent) = (Some(History::new(position)), None);
+        (self.history, self.durable.dissent, self.durable.inherited) = (Some(History::new(position)), None, None);
         self.persist(step, |durable| (durable.doubt, durable.requests_since) = (None, requests_since));
     }
 

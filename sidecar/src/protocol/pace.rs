@@ -5,10 +5,10 @@ use super::io::Step;
 use quorate::rules::time::Timestamp;
 use std::time::Duration;
 
-/// The least time over which the progress of a replica is compared with the primary's.
-const SAMPLE: Duration = Duration::from_millis(500);
+/// The least time and number of writes over which the progress of a replica is compared with the primary's.
+const SAMPLE: (Duration, u64) = (Duration::from_millis(500), 4);
 /// The shortest rest and the longest.
-const REST: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(100));
+const REST: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
 #[derive(Clone, Copy)]
 struct Sample {
@@ -33,8 +33,8 @@ impl Pace {
             return true;
         };
         let last = *self.sample.get_or_insert(Sample { at: step.now, head, joining });
-        if step.now.since(last.at) >= SAMPLE {
-            let (written, replayed) = (head - last.head, joining.saturating_sub(last.joining));
+        let (written, replayed) = (head - last.head, joining.saturating_sub(last.joining));
+        if step.now.since(last.at) >= SAMPLE.0 && written >= SAMPLE.1 {
             self.yields = replayed * if self.yields { 1 } else { 2 } > written;
             self.sample = Some(Sample { at: step.now, head, joining });
         }

@@ -80,6 +80,8 @@ pub(super) struct Peer {
     stuck_since: Timestamp,
     /// With the ticket under which it asks to join.
     trial: Option<(u64, Trial)>,
+    /// The primary's head when it began to ask.
+    returned_at: Option<u64>,
     rejoin: Backoff,
     rejoin_at: Timestamp,
 }
@@ -102,6 +104,7 @@ impl Peer {
             import_at: now,
             stuck_since: now,
             trial: None,
+            returned_at: None,
             rejoin: REJOIN,
             rejoin_at: now,
         }
@@ -236,10 +239,16 @@ impl Peer {
         (self.trial.is_some() && self.is_responsive(now) && now >= self.rejoin_at).then_some(self.applied)
     }
 
+    /// Whether it still lacks writes from before its return. Later ones are not throttled, or it could never gain.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.returned_at.is_none_or(|index| self.applied < index)
+    }
+
     pub(super) fn asks_to_join(&mut self, now: Timestamp, ticket: u64, trial: Trial) {
         if self.heard_at.replace(now).is_none() {
             (self.probe, self.probe_at) = (PROBE, now);
         }
+        self.returned_at.get_or_insert(trial.index);
         if self.trial.is_none_or(|(known, _)| known != ticket) {
             self.trial = Some((ticket, trial));
         }
@@ -257,6 +266,6 @@ impl Peer {
         if now.since(self.rejoin_at) > STEADY_AFTER {
             self.rejoin.reset();
         }
-        self.rejoin_at = now.after(self.rejoin.pause());
+        (self.rejoin_at, self.returned_at) = (now.after(self.rejoin.pause()), None);
     }
 }

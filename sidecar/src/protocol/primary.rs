@@ -253,13 +253,15 @@ impl<B: Clone> Primary<B> {
                 .iter()
                 .any(|(name, peer)| self.confirmation.is_member(name) && peer.may_dissent(step.now, history, index))
         });
+        let members = self.peers.iter().filter(|(name, peer)| self.confirmation.is_member(name) && peer.is_connected());
+        let has_quorum = members.count() + 1 >= self.route.copies && !self.confirmation.is_overdue(step.now);
         for (name, peer) in &mut self.peers {
             let wanted =
                 Wanted { round, record: self.confirmation.record(name), is_urgent: self.confirmation.is_waiting() };
             if let Some(append) = peer.append(step, history, &wanted) {
                 let message = Message { claim: claim.clone(), kind: append };
-                let is_awaited = self.confirmation.members.is_none() || self.confirmation.is_member(name);
-                step.emit(if is_awaited { Effect::Send } else { Effect::Replay }(name.clone(), message));
+                let is_throttled = has_quorum && !self.confirmation.is_member(name) && peer.has_backlog();
+                step.emit(if is_throttled { Effect::Replay } else { Effect::Send }(name.clone(), message));
             }
             if let Some(replaces) = peer.import(step, history, is_vote_open) {
                 let kind = RequestKind::Import { replica: name.clone(), replaces };

@@ -190,8 +190,7 @@ impl<B: Clone> Replica<B> {
 
     /// Whether this is the latest election. A later one than before ends the role.
     fn admits(&mut self, step: &mut Step<B>, claim: &Claim) -> bool {
-        let is_former = self.local.durable.former.contains(&claim.repository);
-        if !is_former && self.local.durable.fence.as_ref().is_none_or(|known| claim.is_after(known)) {
+        if self.local.durable.fence.as_ref().is_none_or(|known| claim.is_after(known)) {
             self.local.fence(step, claim);
             self.change_role(step, Role::idle(None));
             let queued = mem::take(&mut self.queue).into_calls();

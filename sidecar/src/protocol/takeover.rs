@@ -72,10 +72,10 @@ fn decide(facts: &Facts<'_>) -> Decision {
     let heard = in_sync.iter().filter(|name| *name == facts.name || facts.responses.contains_key(*name)).count();
     let needed = match facts.own {
         State::At(_) if facts.has_waited => 0,
-        State::Blank if better().next().is_none() => facts.copies.max(2),
+        State::Blank | State::Inherited(_) if better().next().is_none() => facts.copies.max(2),
         State::At(_) => facts.copies.max(2),
         // Unreachable is not uncertain.
-        State::Blank | State::Doubtful(_) => in_sync.len(),
+        State::Blank | State::Inherited(_) | State::Doubtful(_) => in_sync.len(),
     };
     if heard < needed.min(in_sync.len()) {
         return Decision::Ask(RequestKind::InSync);
@@ -203,6 +203,7 @@ mod tests {
         let name = |number: usize| format!("g{number}").parse::<Storage>().unwrap();
         let at = |epoch: &str, index| At(Position { epoch: epoch.parse().unwrap(), index, run: 0 });
         let (old, later, own_epoch) = (at("1.1", 5), at("1.2", 3), at("1.3", 9));
+        let [start, end] = [old, later].map(|state| state.position().unwrap());
         let [outvoted, diverged, uncertain] = [Doubt::Outvoted, Doubt::Diverged, Doubt::Uncertain].map(Doubtful);
         // The responses are those of g2 and g3; the in-sync set is g1 up to the given number.
         for (what, own, responses, in_sync, has_led, expected) in [
@@ -211,6 +212,8 @@ mod tests {
             ("no response", later, vec![], Some(1), false, Wait),
             ("a new repository", Blank, vec![Blank], Some(3), false, NewHistory),
             ("an empty disk", Blank, vec![uncertain, old], Some(3), false, Ask(HandOver(name(3)))),
+            ("a forgotten repository", Inherited(start), vec![Inherited(end)], Some(3), false, Ask(HandOver(name(2)))),
+            ("its last write", Inherited(end), vec![Inherited(start)], Some(3), false, NewHistory),
             ("an older disk", old, vec![later], Some(3), false, Ask(HandOver(name(2)))),
             ("an older disk after its own writes", old, vec![own_epoch], None, false, Ask(Lost)),
             ("an outdated replica with a later snapshot", old, vec![old, later], Some(2), false, Serve),

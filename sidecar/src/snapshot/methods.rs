@@ -62,7 +62,10 @@ fn failed(method: &'static str) -> impl Fn(Status) -> io::Error + Copy {
             io::ErrorKind::Unsupported,
             format!("the service has no method quorate.snapshot.v1.Snapshots/{method}"),
         ),
-        code => io::Error::other(format!("the service's {method} has failed with {code:?}: {}", status.message())),
+        code => io::Error::new(
+            if code == Code::Unavailable { io::ErrorKind::NotConnected } else { io::ErrorKind::Other },
+            format!("the service's {method} has failed with {code:?}: {}", status.message()),
+        ),
     }
 }
 

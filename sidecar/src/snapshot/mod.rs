@@ -33,6 +33,7 @@ pub trait Snapshots: Send + Sync + 'static {
     fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>>;
     /// Deletes the repository, if it exists. Must not return while the service may still do that.
     fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>>;
-    /// Equal on two replicas exactly if their data is. Fails with [`io::ErrorKind::Unsupported`] if the service has none.
+    /// Equal on two replicas exactly if their data is. Fails with [`io::ErrorKind::Unsupported`] if the service has none, and
+    /// with [`io::ErrorKind::NotConnected`] if it cannot be reached.
     fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>>;
 }

@@ -164,6 +164,7 @@ impl Snapshots for Service {
     async fn digest(&self, request: tonic::Request<DigestRequest>) -> Replied<DigestReply> {
         match request.get_ref().path.as_str() {
             "without digest" => Err(Status::unimplemented("")),
+            "without service" => Err(Status::unavailable("")),
             path => Ok(DigestReply { digest: self.list(path).join(",").into() }.into()),
         }
     }

@@ -128,6 +128,26 @@ async fn a_restarted_replica_replays_only_what_it_has_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_service_that_is_not_reached_for_its_digest_has_not_failed_a_verification() {
+    let (cluster, path) = (cluster().await, "without service");
+    let ended = cluster.engine(0).command(path, Command::Verify(cluster.route(path))).await;
+    assert!(matches!(ended, Err(Error::Refused(Refusal::ServiceUnavailable))), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replay_that_the_write_quorum_needs_is_not_throttled() {
+    let cluster = cluster_with(|options| options.snapshot_bytes_per_second = 100.try_into().unwrap()).await;
+    cluster.kill(2);
+    cluster.append("a", "second").await;
+    cluster.attempt(1, None, request("Append", "a", upload(3))).await.unwrap();
+    cluster.restart(2).await;
+    cluster.append("a", "third").await;
+    cluster.kill(1);
+    let caught_up = timeout(LIMIT, cluster.engine(2).command("a", Command::CatchUp(cluster.route("a")))).await;
+    caught_up.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replay_is_throttled() {
     let cluster = cluster_with(|options| options.snapshot_bytes_per_second = 1_000_000.try_into().unwrap()).await;
     cluster.kill(2);

@@ -175,7 +175,10 @@ impl World {
             Effect::Persist(durable) => {
                 // The data of a removed or renamed repository may have left the path.
                 let lifetimes = disk.durable.fence.as_ref().zip(durable.fence.as_ref());
-                if lifetimes.is_some_and(|(old, new)| old.repository != new.repository) && self.random.bool() {
+                if lifetimes.is_some_and(|(old, new)| old.repository != new.repository)
+                    && self.random.bool()
+                    && !self.keeps_data
+                {
                     disk.data = Data::default();
                 }
                 (disk.durable, disk.unsynced, disk.has_rebooted) = (durable, 0, false);

@@ -123,14 +123,14 @@ fn a_replica_that_is_as_fast_as_the_primary_rejoins_between_long_writes() {
 }
 
 /// Sixteen clients write without a pause. Returns the number of their writes.
-fn saturated(world: &mut World, seconds: u64, is_over: impl Fn(&World) -> bool) -> usize {
+fn saturated(world: &mut World, takes: u64, seconds: u64, is_over: impl Fn(&World) -> bool) -> usize {
     let (end, before) = (world.now.after(ms(seconds * 1_000)), world.clients.took.len());
-    let mut calls: Vec<u64> = (0..16).map(|_| world.begin(write(10), ms(60_000))).collect();
+    let mut calls: Vec<u64> = (0..16).map(|_| world.begin(write(takes), ms(60_000))).collect();
     while world.now < end && !is_over(world) {
         world.run_for(ms(5));
         for call in &mut calls {
             if world.clients.took.contains_key(call) {
-                *call = world.begin(write(10), ms(60_000));
+                *call = world.begin(write(takes), ms(60_000));
             }
         }
     }
@@ -139,20 +139,22 @@ fn saturated(world: &mut World, seconds: u64, is_over: impl Fn(&World) -> bool) 
 
 #[test]
 fn a_replica_that_is_no_faster_than_the_primary_rejoins_while_writes_never_pause() {
-    let mut world = cluster();
-    world.nodes[2].slower_by = ms(1);
-    world.kill(2, false, ms(3_000));
-    saturated(&mut world, 3, |_| false);
-    assert!(!world.is_in_sync(2));
-    saturated(&mut world, 10, |world| world.is_in_sync(2));
-    assert!(world.is_in_sync(2));
+    for (takes, within) in [(10, 20), (600, 30)] {
+        let mut world = cluster();
+        world.nodes[2].slower_by = ms(1);
+        world.kill(2, false, ms(4_000));
+        saturated(&mut world, takes, 4, |_| false);
+        assert!(!world.is_in_sync(2));
+        saturated(&mut world, takes, within, |world| world.is_in_sync(2));
+        assert!(world.is_in_sync(2), "writes of {takes} ms");
+    }
 }
 
 #[test]
 fn the_primary_does_not_slow_down_for_a_replica_that_cannot_catch_up() {
     let mut world = cluster();
     world.nodes[2].slower_by = ms(30);
-    assert!(saturated(&mut world, 8, |_| false) > 750);
+    assert!(saturated(&mut world, 10, 8, |_| false) > 750);
 }
 
 #[test]
@@ -176,13 +178,25 @@ fn a_write_does_not_wait_for_a_replica_whose_service_is_gone() {
 }
 
 #[test]
-fn a_restored_database_does_not_replace_the_log_by_that_of_an_earlier_repository() {
+fn a_repository_that_a_restored_database_creates_again_keeps_its_last_write() {
     let mut world = cluster();
-    let earlier = world.claim();
-    world.remove();
-    assert!(world.run_until(ms(5_000), |world| world.primary().is_some()));
+    world.network.cut_until[0][2] = world.now.after(ms(2_000));
+    let last = world.begin(WRITE, ms(5_000));
+    assert!(world.run_until(ms(1_000), |world| world.clients.took.contains_key(&last)));
+    (0..3).for_each(|node| world.kill(node, false, ms(5_000)));
+    world.keeps_data = true;
+    world.restore();
+    world.database.reports = None;
+    world.create(2, 3);
     recovers(&mut world);
-    let (before, epoch) = (world.nodes[1].state(), world.claim().epoch.next().unwrap());
-    world.deliver(1, Input::Fence(Claim { epoch, ..earlier }));
-    assert_eq!(world.nodes[1].state(), before);
+    assert!(world.nodes[2].disk.data.values.contains(&last));
+}
+
+#[test]
+fn the_log_of_a_removed_repository_does_not_count_for_the_next_one_with_its_id() {
+    let mut world = cluster();
+    let claim = world.claim();
+    world.deliver(1, Input::Fence(Claim { primary: None, ..claim.clone() }));
+    world.deliver(1, Input::Fence(Claim { epoch: claim.epoch.next().unwrap(), ..claim }));
+    assert_eq!(world.nodes[1].state(), State::Blank);
 }

@@ -36,6 +36,8 @@ pub struct World {
     pub database: Database,
     pub clients: Clients,
     pub records: Records,
+    /// Whether the data always stays at a path that gets another repository.
+    pub keeps_data: bool,
     events: BTreeMap<(Timestamp, u64), Event>,
     last_number: u64,
     is_logged: bool,
@@ -53,6 +55,7 @@ impl World {
             database: Database::default(),
             clients: Clients::default(),
             records: Records::default(),
+            keeps_data: false,
             events: BTreeMap::new(),
             last_number: 0,
             is_logged,

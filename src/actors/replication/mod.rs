@@ -14,6 +14,6 @@ mod work;
 
 pub(crate) use status::ReplicationState;
 pub use status::{ReplicationEvent, ReplicationFailure, ReplicationProgress};
-pub(crate) use transfer::{FirstElection, StartTransfer, Transfer};
+pub(crate) use transfer::{NewPrimary, StartTransfer, Transfer};
 pub use transfer::{NoNodeProtocol, TransferError};
 pub(crate) use work::{Replicator, ReplicatorConfig};

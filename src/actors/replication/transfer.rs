@@ -58,10 +58,10 @@ enum Interrupted {
     Panic(String),
 }
 
-/// A transfer's error that says that the repository has got its first primary, under which it is repeated at once.
+/// A transfer's error that says that the repository has got a new primary, under which it is repeated at once.
 #[derive(Debug, thiserror::Error)]
-#[error("the repository had no primary yet")]
-pub(crate) struct FirstElection;
+#[error("the repository had no fit primary yet")]
+pub(crate) struct NewPrimary;
 
 /// The parts that all transfers need.
 #[derive(Clone)]
@@ -120,7 +120,7 @@ impl Recorder {
             .await
             {
                 Ok(Ok(())) => Outcome::Copied,
-                Ok(Err(error)) if error.is::<FirstElection>() => Outcome::Cancelled(CancelReason::NotRecorded),
+                Ok(Err(error)) if error.is::<NewPrimary>() => Outcome::Cancelled(CancelReason::NotRecorded),
                 Ok(Err(error)) => {
                     Outcome::Failed { error: Arc::from(error), pause: self.options.pause(replica.attempt, jitter) }
                 }

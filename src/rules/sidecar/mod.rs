@@ -167,6 +167,8 @@ pub enum Doubt {
 pub enum State {
     /// No log. The service may have data all the same, so two blank replicas are not equal.
     Blank,
+    /// No log either, but the data of a repository at this path that a restored database has forgotten. Its log ended here.
+    Inherited(Position),
     /// Every write that it has confirmed, but no position.
     Doubtful(Doubt),
     /// Exactly the writes up to this position.
@@ -179,7 +181,7 @@ impl State {
     pub fn position(self) -> Option<Position> {
         match self {
             State::At(position) => Some(position),
-            State::Blank | State::Doubtful(_) => None,
+            State::Blank | State::Inherited(_) | State::Doubtful(_) => None,
         }
     }
 }
@@ -201,13 +203,10 @@ pub fn hand_over(facts: &ElectionFacts, settings: &Settings, proposer: &Voter, w
     use SwitchoverRefusal::{Draining, NotCandidate, Unassigned};
     match check_switchover(facts, settings, proposer, wanted) {
         Ok(()) => HandOver::Elect,
-        Err(Draining | Unassigned | NotCandidate(Refusal::NeverPrimary)) => {
-            if facts.primary.as_ref() == Some(wanted) {
-                HandOver::Elect
-            } else {
-                HandOver::StepAside
-            }
+        Err(Draining | Unassigned | NotCandidate(Refusal::NeverPrimary)) if facts.primary.as_ref() == Some(wanted) => {
+            HandOver::Elect
         }
+        Err(Draining | Unassigned) => HandOver::StepAside,
         Err(_) => HandOver::Wait,
     }
 }

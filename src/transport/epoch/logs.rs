@@ -136,6 +136,11 @@ impl EpochLogs {
         reported: EpochLog,
         limit: Duration,
     ) -> Evidence {
+        // An earlier difference that still waits would fit the record again after a loss, and make the node lose its data twice.
+        self.going_on.send_if_modified(|going_on| {
+            going_on.remove(node);
+            false
+        });
         match reported.compare(seen.as_ref()) {
             Continuity::Same => Evidence::Serving,
             Continuity::Lost(log) => {
@@ -158,5 +163,20 @@ impl EpochLogs {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_epoch_of_the_disk_before_a_loss_is_not_recorded_after_it() {
+        let (logs, node) = (EpochLogs::default(), NodeId::new("v".parse().unwrap(), "g1".parse().unwrap()));
+        let log = |epoch: &str| EpochLog { id: None, highest: epoch.parse().ok() };
+        logs.judge(&node, Some(log("1.2")), log("1.3"), Duration::ZERO).await;
+        assert_eq!(logs.going_on.borrow().len(), 1);
+        logs.judge(&node, Some(log("1.3")), log("1.2"), Duration::ZERO).await;
+        assert!(logs.going_on.borrow().is_empty());
     }
 }
