@@ -178,10 +178,18 @@ func (c *cluster) end(name string, target int, signal syscall.Signal) {
 	p := c.process(name)
 	p.isDoomed.Store(true)
 	must(syscall.Kill(target, signal))
-	select {
-	case <-p.hasExited:
-	case <-time.After(patience):
-		must(fmt.Errorf("%s still runs after the signal %q", name, signal))
+	for late := time.After(patience); ; {
+		select {
+		case <-p.hasExited:
+			return
+		case <-time.After(time.Second):
+			// A process in the background ignores SIGINT until it has installed its handler.
+			if signal == syscall.SIGINT {
+				_ = syscall.Kill(target, signal)
+			}
+		case <-late:
+			must(fmt.Errorf("%s still runs after the signal %q", name, signal))
+		}
 	}
 }
 
