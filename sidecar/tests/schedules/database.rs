@@ -65,6 +65,11 @@ impl World {
         self.now >= self.database.down_until && self.database.reports.is_none() && self.primary().is_some()
     }
 
+    /// Real supervisors restore it with the comparison, before they change anything else.
+    pub fn has_forgotten_election(&self) -> bool {
+        self.database.epochs > self.claim().epoch.number()
+    }
+
     pub fn is_in_sync(&self, node: usize) -> bool {
         self.database.rows.in_sync().any(|other| other == node)
     }
@@ -227,12 +232,11 @@ impl World {
             return self.finish_removal(member);
         }
         let Some(primary) = self.primary() else { return };
-        let (claim, other) = (self.claim(), self.random.usize(..self.names.len()));
+        let other = self.random.usize(..self.names.len());
         let is_healthy = |node: usize| {
             !self.nodes[node].is_down && self.nodes[node].frozen_until <= self.now && !self.is_cut(node, SUPERVISOR)
         };
-        let is_forgotten = self.database.epochs > claim.epoch.number();
-        if is_healthy(other) && (!is_healthy(primary) || !self.is_in_sync(primary) || is_forgotten) {
+        if is_healthy(other) && (!is_healthy(primary) || !self.is_in_sync(primary) || self.has_forgotten_election()) {
             return self.elect(other);
         }
         if is_healthy(other) && self.database.deleting.contains(&other) {

@@ -206,6 +206,7 @@ impl World {
                 self.after(lasts, move |world| world.deliver(replica, Input::Import(claim, replaces)));
             }
             Fault::Reassignment if self.is_deciding() => self.reassign(any),
+            Fault::Removal if self.has_forgotten_election() => {}
             Fault::Removal if self.is_deciding() && self.database.deleting.is_empty() => self.remove(),
             Fault::ReplacedDisk if self.nodes.len() > 1 => self.replace_disk(node, disks),
             Fault::Freeze | Fault::Restore | Fault::Reassignment | Fault::Removal | Fault::ReplacedDisk => {}
