@@ -37,7 +37,11 @@ pub(crate) type Channel = BoxCloneSyncService<Request<tonic::body::Body>, Respon
 pub(crate) fn channel(service: Service) -> Channel {
     let request = |request: Request<tonic::body::Body>| request.map(|body| Body::new(body.map_err(Into::into)));
     let response = |response: Response<Body>| response.map(tonic::body::Body::new);
-    BoxCloneSyncService::new(service.map_request(request).map_response(response).map_err(Status::from_error))
+    let status = |error: BoxError| match error.is::<NotSent>() {
+        true => Status::unavailable(error.to_string()),
+        false => Status::from_error(error),
+    };
+    BoxCloneSyncService::new(service.map_request(request).map_response(response).map_err(status))
 }
 
 /// The error of a call that the service has not received. Any other error of a write counts as a crash.

@@ -388,3 +388,12 @@ async fn a_second_engine_an_endless_path_and_a_stream_of_garbage_are_refused() {
     until("the stream is closed", async || here.write_all(b"GET / HTTP/1.1\r\n").await.is_err()).await;
     assert_eq!(cluster.append("a", "second").await, "2");
 }
+
+#[tokio::test]
+async fn a_service_that_is_not_there_has_no_digest_and_is_named() {
+    use quorate_sidecar::{Methods, Snapshots as _, connect};
+    let directory = tempfile::tempdir().unwrap();
+    let address = format!("unix://{}/gone.sock", directory.path().display());
+    let error = Methods::new(connect(address.parse().unwrap()).unwrap()).digest("a").await.unwrap_err();
+    assert!(error.kind() == std::io::ErrorKind::NotConnected && error.to_string().contains(&address), "{error}");
+}
