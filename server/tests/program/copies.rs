@@ -14,8 +14,8 @@ pub(crate) fn up_to_date(cluster: &Cluster) {
 /// Each node in turn becomes primary. Its own data is then what counts, and must have every acknowledged write.
 fn each_replica_is_complete(cluster: &Cluster) {
     for node in ["g1", "g2", "g3"] {
-        // Only one that is up to date can. On a busy machine all replicas are seldom so at the same moment.
         until("the node becomes primary", || {
+            up_to_date(cluster);
             cluster.ask(&["switchover", "group/busy.git", "--to", node, "--yes"]).0 == 0
         });
         let (code, said, errors) = cluster.run(&["dev", "writes"]);
