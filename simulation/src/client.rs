@@ -214,8 +214,8 @@ impl Client {
             self.last.filter(|_| self.random.bool()).map_or(any, |(number, router, _)| (number, router));
         let (path, repository) = self.repositories[number].clone();
         let sent = Instant::now();
-        let (of_primary, shown) = (self.random.bool() || self.records.has_sidecars(), self.records.shown(repository.0));
-        let from = if of_primary { "primary" } else { "replica" };
+        let (of_primary, shown) = (self.random.bool(), self.records.shown(repository.0));
+        let from = of_primary.then_some("primary");
         let Ok(log) = list(self.channels[router].clone(), &path, from).await else { return };
         if self.records.has_sidecars() {
             return self.records.read(repository.0, &log, sent, shown);
@@ -314,9 +314,11 @@ pub(crate) async fn put(
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the router does not answer"))).map(drop)
 }
 
-pub(crate) async fn list(router: Channel, path: &str, from: &'static str) -> Result<Vec<Entry>, Status> {
+pub(crate) async fn list(router: Channel, path: &str, from: Option<&'static str>) -> Result<Vec<Entry>, Status> {
     let mut call = request(ListRequest {}, path, PATIENCE);
-    call.metadata_mut().insert("quorate-read", tonic::metadata::MetadataValue::from_static(from));
+    if let Some(from) = from {
+        call.metadata_mut().insert("quorate-read", tonic::metadata::MetadataValue::from_static(from));
+    }
     let all = async { read(BlobsClient::new(router).list(call).await?).await };
     timeout(PATIENCE, all).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
 }

@@ -117,7 +117,9 @@ async fn experience(world: &World, router: &Channel, path: &str, repository: Rep
     let entry = world.records.sent(repository.0);
     let written = put(router.clone(), path, entry, (&format!("report {entry}"), None), PATIENCE).await;
     world.records.ended(entry, if written.is_ok() { Ending::Acknowledged } else { Ending::Unknown }, 1);
-    let read = timeout(PATIENCE, list(router.clone(), path, "replica")).await.is_ok_and(|log| log.is_ok());
+    // A default read from sidecars needs a write quorum.
+    let from = world.records.has_sidecars().then_some("replica");
+    let read = timeout(PATIENCE, list(router.clone(), path, from)).await.is_ok_and(|log| log.is_ok());
     world.say(format!("{path}: write {written:?}, read {read}"));
     match (written.is_ok(), read) {
         (true, true) => Access::Writable,
