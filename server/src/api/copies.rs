@@ -63,14 +63,16 @@ async fn search<C: Clone + Send + Sync + 'static>(
     only: Option<&NodeId>,
     after: Option<i64>,
 ) -> Result<OutdatedReplicaPage, Error> {
-    let began = Instant::now();
     let nodes = at.nodes();
     let configured = nodes.iter().map(|node| node.node()).filter(|node| node.virtual_storage == *of);
     let wanted: BTreeSet<&Storage> =
         configured.filter(|node| only.is_none_or(|only| *node == only)).map(|node| &node.storage).collect();
     let mut list = at.repositories_after(of, after.map(RepositoryId));
     let mut page = OutdatedReplicaPage { replicas: Vec::new(), next: None };
+    let mut began = None;
     while let Some(listed) = list.next().await.transpose()? {
+        // After the first read, which brings many: if that is slow, each page would end with its first repository.
+        let began = *began.get_or_insert_with(Instant::now);
         let outdated = |storage: &&&Storage| listed.replicas.get(**storage).copied() < listed.generation;
         let outdated: Vec<&Storage> = wanted.iter().filter(outdated).copied().collect();
         if !outdated.is_empty() {

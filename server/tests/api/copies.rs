@@ -28,6 +28,18 @@ impl World {
 }
 
 #[actix_web::test]
+async fn a_slow_database_is_not_read_again_for_each_repository() {
+    let world = World::new().await;
+    for path in ["a.git", "b.git", "c.git"] {
+        world.create(path).await;
+    }
+    // Longer than a page searches.
+    world.store.delay(Duration::from_millis(600));
+    let page = world.until("/api/v1/copies", |page| page["replicas"].is_array()).await;
+    assert_eq!(page["data"]["next"], Value::Null, "{page}");
+}
+
+#[actix_web::test]
 async fn a_copy_is_recorded_with_the_generation_from_before_it_began() {
     let world = World::with_role(Role::Operator).await;
     world.create("a.git").await;
