@@ -6,6 +6,7 @@ use crate::{
     node::{Node, lock, node_id, virtual_storage},
     plan::{Event, Loss, Outage, Phase, Step},
     records::Records,
+    removal::Life,
     seeded,
     supervisor::Supervisors,
 };
@@ -25,6 +26,7 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
 
 /// How long a loss of data waits until all replicas are up to date, before it is left out.
 const WHOLE_WITHIN: Duration = Duration::from_secs(30);
@@ -55,6 +57,9 @@ pub(crate) struct World {
     pub(crate) nodes: Mutex<Vec<Node>>,
     pub(crate) supervisors: Supervisors,
     pub(crate) repositories: Arc<[(String, RepositoryId)]>,
+    /// The repository that was created later, unless its removal has failed.
+    pub(crate) life: Mutex<Option<Life>>,
+    pub(crate) routers: Arc<[Channel]>,
     /// Numbers of supervisors and nodes.
     pub(crate) count: (usize, usize),
 }
@@ -138,6 +143,9 @@ impl World {
                 sleep(Duration::from_millis(100)).await;
                 self.database.restore(&backup);
                 self.records.forget_unused_epochs();
+                if phase.steps.iter().any(|step| step.what == Event::Remove) {
+                    lock(&self.life).iter_mut().for_each(Life::end);
+                }
                 self.start_supervisors();
                 tokio::join!(self.repair(), self.try_as_primary(outdated));
             }
@@ -264,6 +272,7 @@ impl World {
             }
             Event::ElectionRace { repository, node } => self.race_elections(repository, node, step.lasting).await,
             Event::CopyRace { repository, supervisor } => self.race_copies(repository, supervisor).await,
+            Event::Remove => self.remove_and_create().await,
             Event::DatabaseDown => self.stop_database(step.lasting).await,
             Event::Storm(number) => {
                 let silent = self.freeze(Machine::Node(number), step.lasting);
@@ -421,7 +430,8 @@ impl World {
         if self.supervisors.all().len() < self.count.0 {
             return Some("a supervisor does not run".to_owned());
         }
-        for (path, repository) in self.repositories.iter() {
+        let later = self.later_repository().await;
+        for (path, repository) in self.repositories.iter().chain(&later) {
             let known = self.database.up_to_date(&Target::Id(*repository)).await.ok().flatten();
             let storages = known.map(|known| known.storages).unwrap_or_default();
             if storages.len() < self.count.1 {
@@ -440,7 +450,12 @@ impl World {
 
     /// The checks at the end, when nothing is written any more.
     pub(crate) async fn check(&self) {
-        let read = || lock(&self.nodes).iter().map(|node| lock(&node.disk.logs).clone()).collect::<Vec<_>>();
+        let of = |node: &Node| {
+            let mut logs = lock(&node.disk.logs).clone();
+            logs.retain(|repository, _| *repository != 0 || lock(&self.life).is_some());
+            logs
+        };
+        let read = || lock(&self.nodes).iter().map(of).collect::<Vec<_>>();
         // Behind sidecars a write runs to its end, also if its client has given up.
         let are_equal = async {
             while self.records.has_sidecars() && read().windows(2).any(|pair| pair[0] != pair[1]) {

@@ -39,7 +39,7 @@ use tokio::{
 use tracing::subscriber::{NoSubscriber, set_global_default};
 
 /// Time after the last fault within which each repository must accept writes again.
-const SERVES_WITHIN: Duration = Duration::from_secs(30);
+pub(crate) const SERVES_WITHIN: Duration = Duration::from_secs(30);
 /// Time after that within which all replicas must be up to date.
 const COPIED_WITHIN: Duration = Duration::from_secs(120);
 /// Number of bytes that may stay in use after the faults. The database and the logs grow meanwhile.
@@ -182,6 +182,8 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         nodes: Mutex::new(nodes),
         supervisors: supervisors.clone(),
         repositories: repositories.clone(),
+        life: Mutex::default(),
+        routers: channels.clone(),
         count: (plan.supervisors, plan.nodes),
     };
     serve(&channels, &repositories, records, "the start").await;
@@ -212,6 +214,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
     records.say(format_args!("no more faults"));
     let served_after = serve(&channels, &repositories, records, "the last fault").await;
     stop.send_replace(true);
+    world.check_life().await;
     for client in working {
         client.await?;
     }
@@ -234,7 +237,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
     }
     let grown = grown();
     if plan.checks_reports {
-        reports::check(&world, &channels, seed).await?;
+        reports::check(&world, seed).await?;
     }
     Ok((served_after, grown))
 }

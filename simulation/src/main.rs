@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `plan` | what goes wrong and when, drawn from the seed |
 //! | `history` | the course of one history |
-//! | `faults`, `races` | carry the plan out |
+//! | `faults`, `races`, `removal` | carry the plan out |
 //! | `records` | what clients were told, and the promises that must hold |
 //! | `database_calls` | checks each election when it is committed, and finds loops without a pause |
 //! | `network`, `seeded`, `memory` | delays, partitions and dead machines; clocks and random numbers; memory in use |
@@ -27,6 +27,7 @@ mod node;
 mod plan;
 mod races;
 mod records;
+mod removal;
 mod reports;
 mod search;
 mod seeded;
@@ -94,7 +95,7 @@ fn run(arguments: &[&str]) -> Result<bool, Box<dyn Error>> {
 }
 
 fn one(seed: u64, has_sidecars: bool, keep: Option<&[usize]>, is_read: bool) -> Result<bool, Box<dyn Error>> {
-    let mut plan = Plan { has_sidecars, ..Plan::of(seed) };
+    let mut plan = Plan::of(seed, has_sidecars);
     if let Some(keep) = keep {
         plan.keep(keep);
     }

@@ -105,6 +105,8 @@ pub(crate) enum Event {
     },
     Balance,
     Reload(usize),
+    /// A further repository is created, removed, and created again. Only with sidecars.
+    Remove,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,7 +130,7 @@ pub(crate) enum Loss {
 }
 
 impl Plan {
-    pub(crate) fn of(seed: u64) -> Plan {
+    pub(crate) fn of(seed: u64, has_sidecars: bool) -> Plan {
         let mut random = fastrand::Rng::with_seed(seed);
         let supervisors = [3, 3, 3, 3, 3, 3, 3, 4, 5, 7][random.usize(..10)];
         let nodes = [3, 3, 3, 3, 3, 4, 5][random.usize(..7)];
@@ -159,15 +161,19 @@ impl Plan {
             let away = Duration::from_millis(if random.bool() { random.u64(1..50) } else { random.u64(50..1_000) });
             Phase { steps, loss, away }
         });
-        let phases = phases.collect();
+        let mut phases: Vec<Phase> = phases.collect();
         let (clients, repeats) = ([1, 1, 2, 3][random.usize(..4)], random.bool());
         let pause = [20, 50, 200, 1_000][random.usize(..4)];
         let copies_per_node = [1, 4][random.usize(..2)];
         let checks_reports = random.u8(..3) == 0;
+        if has_sidecars && random.u8(..4) == 0 {
+            let (at, phase) = (Duration::from_millis(random.u64(0..2_000)), random.usize(..phases.len()));
+            phases[phase].steps.push(Step { number: number + 1, at, lasting: Duration::ZERO, what: Event::Remove });
+        }
         Plan {
             supervisors,
             nodes,
-            has_sidecars: false,
+            has_sidecars,
             repositories,
             clients,
             pause,

@@ -323,6 +323,13 @@ impl Records {
         missing.and_then(|entry| entry.try_into().ok())
     }
 
+    /// A log without the writes to other repositories.
+    pub(crate) fn only_of(&self, repository: i64, mut log: Vec<Entry>) -> Vec<Entry> {
+        let state = self.state();
+        log.retain(|entry| state.writes[*entry as usize].repository == repository);
+        log
+    }
+
     /// The number of entries that reads have shown.
     pub(crate) fn shown(&self, repository: i64) -> usize {
         self.state().shown.get(&repository).map_or(0, Vec::len)

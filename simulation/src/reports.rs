@@ -24,7 +24,7 @@ const QUIET_AFTER: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Changes the cluster a few times, and leaves it damaged.
-pub(crate) async fn check(world: &World, routers: &[Channel], seed: u64) -> Result<(), Box<dyn Error>> {
+pub(crate) async fn check(world: &World, seed: u64) -> Result<(), Box<dyn Error>> {
     let mut random = fastrand::Rng::with_seed(seed);
     until_quiet(world).await;
     for _ in 0..ROUNDS {
@@ -32,7 +32,7 @@ pub(crate) async fn check(world: &World, routers: &[Channel], seed: u64) -> Resu
         let (_, asked) = random.choice(&running).ok_or("no supervisor runs")?;
         change(world, &asked.supervisor, &mut random).await?;
         for (path, repository) in world.repositories.iter() {
-            let router = random.choice(routers).ok_or("no router")?;
+            let router = random.choice(world.routers.iter()).ok_or("no router")?;
             let reported = asked.supervisor.repository_access(&Target::Id(*repository)).await?;
             let seen = experience(world, router, path, *repository).await;
             // Without a primary some replicas still serve reads.

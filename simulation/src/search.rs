@@ -169,8 +169,9 @@ impl Search {
             return true;
         };
         println!("\nshortening seed {seed}");
-        let (steps, broken) =
-            shortened(Plan::of(seed).numbers(), broken, |steps| play(seed, self.has_sidecars, Some(steps)).broken);
+        let (steps, broken) = shortened(Plan::of(seed, self.has_sidecars).numbers(), broken, |steps| {
+            play(seed, self.has_sidecars, Some(steps)).broken
+        });
         let kind = if self.has_sidecars { " --sidecars" } else { "" };
         println!("{broken}\n\nRead it with: simulation{kind} --seed {seed} --keep '{}' --log", listed(&steps));
         false

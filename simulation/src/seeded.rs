@@ -4,6 +4,7 @@
 //! these functions of the C library stand before its own. Elsewhere than on Linux a history is played as well, but differs each time.
 
 use std::{
+    cell::Cell,
     sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
@@ -16,10 +17,16 @@ static PASSED: AtomicU64 = AtomicU64::new(0);
 /// Nanoseconds by which the wall clock was changed.
 static STEPPED: AtomicI64 = AtomicI64::new(0);
 
+thread_local! {
+    /// Whether the history runs on this thread.
+    static PLAYS: Cell<bool> = const { Cell::new(false) };
+}
+
 /// From now on, random numbers come from this seed, and clocks stand still until [`tick`].
 pub(crate) fn begin(seed: u64) {
     RANDOM.store(seed, Relaxed);
     IS_SEEDED.store(true, Relaxed);
+    PLAYS.set(true);
 }
 
 /// Sets the clocks of the standard library to the simulated time.
@@ -43,7 +50,7 @@ fn next() -> u64 {
 
 #[cfg(target_os = "linux")]
 mod c_library {
-    use super::{IS_SEEDED, PASSED, Relaxed, STEPPED, next};
+    use super::{IS_SEEDED, PASSED, PLAYS, Relaxed, STEPPED, next};
     use libc::{
         CLOCK_MONOTONIC, CLOCK_REALTIME, SYS_clock_gettime, SYS_getrandom, c_int, c_uint, c_void, syscall, timespec,
     };
@@ -56,8 +63,7 @@ mod c_library {
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
         // The threads of a sidecar's store change nothing that the history can see.
-        // SAFETY: neither call has arguments.
-        if !IS_SEEDED.load(Relaxed) || unsafe { libc::gettid() != libc::getpid() } {
+        if !PLAYS.get() {
             // SAFETY: the caller's arguments, passed on.
             return unsafe { syscall(SYS_getrandom, buffer, length, flags) } as isize;
         }

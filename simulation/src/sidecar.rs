@@ -76,6 +76,7 @@ impl Service {
         self.append(request.map(drop), upload.entry).await.map(|()| Response::new(Bytes::new()))
     }
 
+    /// 0 for the repository that is removed.
     fn id(&self, path: &str) -> i64 {
         self.repositories.iter().find(|(known, _)| known == path).map_or(0, |(_, id)| id.0)
     }
