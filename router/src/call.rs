@@ -17,7 +17,7 @@ use http_body_util::Full;
 use quorate::{
     Error,
     actors::NodeHandle,
-    rules::{election::Target, health::error_tracker::Traffic, ids::RelativePath},
+    rules::{election::Target, epoch::Epoch, health::error_tracker::Traffic, ids::RelativePath},
     telemetry::Meter,
     transport::grpc::{NodeChannel, never_arrived},
 };
@@ -53,11 +53,13 @@ pub(super) struct Retries {
     /// The time of the longest attempt. It is not taken from `hold`, or no long call could be retried.
     longest: Duration,
     backoff: Duration,
+    /// The latest epoch whose primary has ended a pause. It ends no second one: the next attempt may not go there, or fail there.
+    awaited: Option<Epoch>,
 }
 
 impl Retries {
     pub(super) fn new(hold: Duration) -> Self {
-        Self { until: Instant::now() + hold, sent: None, longest: Duration::ZERO, backoff: BACKOFF_MIN }
+        Self { until: Instant::now() + hold, sent: None, longest: Duration::ZERO, backoff: BACKOFF_MIN, awaited: None }
     }
 }
 
@@ -232,9 +234,12 @@ impl Calls {
         call.retries.backoff = (call.retries.backoff * 2).min(BACKOFF_MAX);
         let has_news = match wait {
             Wait::Nothing | Wait::Backoff => false,
+            Wait::Epoch(epoch) if call.retries.awaited >= Some(epoch) => false,
             Wait::Epoch(epoch) => {
                 let limit = backoff.deadline().saturating_duration_since(Instant::now());
-                self.supervisor.await_primary(&call.target, Some(epoch), limit).await.is_ok()
+                let is_elected = self.supervisor.await_primary(&call.target, Some(epoch), limit).await.is_ok();
+                call.retries.awaited = call.retries.awaited.max(is_elected.then_some(epoch));
+                is_elected
             }
             // A cached primary ends this wait at once, also if the call cannot use it.
             Wait::Primary => self.supervisor.await_primary(&call.target, None, left).await.is_ok() && is_first,

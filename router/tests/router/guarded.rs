@@ -127,3 +127,19 @@ async fn a_write_whose_epoch_ended_after_it_was_applied_has_an_unknown_outcome()
     }
     world.end().await;
 }
+
+#[actix::test]
+async fn a_call_that_fails_under_the_epoch_that_it_waited_for_is_retried_with_pauses() {
+    let script = async |request: http::Request<_>| {
+        let Claim { repository, epoch, primary, .. } = Claim::from_headers(request.headers()).unwrap();
+        let refusal =
+            FenceRefusal::StaleEpoch { repository, presented: epoch, current: epoch, primary: primary.clone() };
+        refusal.before_service(&primary).into_http()
+    };
+    let world = World::scripted(|options| options.hold = Duration::from_secs(1), script).await;
+    let ended = RawClient::to(&world).await.call("Get", &[], b"").await;
+    assert_eq!(ended.reason(), reason(Code::Unavailable, "NO_NODE"));
+    let attempts = world.seen("Get").len();
+    assert!((2..40).contains(&attempts), "{attempts}");
+    world.end().await;
+}
