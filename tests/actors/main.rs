@@ -33,6 +33,7 @@ mod restart_grace;
 mod rolling_changes;
 mod shards;
 mod shared_writes;
+mod sidecars;
 mod strategies;
 mod streams;
 mod supervisor;

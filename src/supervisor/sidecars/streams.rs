@@ -11,12 +11,13 @@ use crate::{
     telemetry,
 };
 use futures_util::{
-    StreamExt as _,
+    FutureExt as _, StreamExt as _,
     stream::{self, FuturesUnordered},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
+    panic::AssertUnwindSafe,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -164,7 +165,8 @@ impl<C: Clone + Send + Sync + 'static> Control<C> {
     async fn keep(self) {
         let (id, mut retry) = (self.node.node(), RECONNECT);
         loop {
-            let Err(why) = self.serve().await;
+            let served = AssertUnwindSafe(self.serve()).catch_unwind().await;
+            let Err(why) = served.unwrap_or_else(|_| Err("this supervisor has panicked during its request".to_owned()));
             let before = self.streams.with(id, |sidecar| {
                 (sidecar.outgoing, sidecar.commands) = Default::default();
                 Some(std::mem::replace(&mut sidecar.report, Err(why.clone())))
@@ -236,13 +238,14 @@ impl<C: Clone + Send + Sync + 'static> Control<C> {
         Ok(Hello { cluster: supervisor.cluster().clone(), virtual_storage, storage, addresses })
     }
 
-    /// Whether the node has the data that the database expects. A primary with an empty disk must not begin a history before that is
-    /// recorded: the replicas would import it.
+    /// Whether the node has the data that the database expects, and the database was compared with the nodes. A primary with an empty
+    /// disk must not begin a history that the replicas would import, and a restored database must not issue an epoch again.
     fn is_trusted(&self) -> bool {
-        let id = self.node.node();
+        let (id, Ok(supervisor)) = (self.node.node(), self.supervisor()) else { return false };
         let reported = self.streams.with(id, |sidecar| Some(sidecar.report.as_ref().ok()?.log.clone()));
-        let recorded = self.supervisor().ok().and_then(|supervisor| supervisor.inner.shared.epoch_logs.of(id)?.id);
-        self.node.is_healthy() && reported.is_some() && reported == recorded
+        let shared = &supervisor.inner.shared;
+        let recorded = shared.epoch_logs.of(id).and_then(|log| log.id);
+        !*shared.is_starting.borrow() && self.node.is_healthy() && reported.is_some() && reported == recorded
     }
 
     async fn respond(&self, path: String, request: Request) {
