@@ -1,9 +1,9 @@
-//! A replica misses a write, and something happens before the other nodes have recorded that. Then a backup is put back.
+//! A backup is put back at an awkward time, such as before the nodes have recorded that a replica missed a write.
 
 use crate::restored::{LIMIT, Node, create, g3_is_outdated, path, start, write};
 use quorate::{
     Error, Supervisor,
-    rules::epoch::Generation,
+    rules::{election::Primary, epoch::Generation},
     store::{
         StoreErrorKind, StoreOp,
         memory::{Backup, MemoryStore},
@@ -88,4 +88,26 @@ async fn a_missed_write_is_no_success_if_a_standby_without_it_answers_already() 
     store.release(StoreOp::GenerationIncrement);
     assert!(written.await.unwrap().unwrap_err().is_retryable());
     one.stop().await;
+}
+
+#[actix::test]
+async fn an_epoch_that_a_restored_database_has_issued_again_is_replaced_after_the_repair() {
+    let (nodes, store) = (["g1", "g2", "g3"].map(Node::start), Arc::new(MemoryStore::default()));
+    let one = start("s1", &nodes, store.clone()).await;
+    create(&one, "r", Some("g1")).await;
+    let recorded = one.primary(&path("r")).await.unwrap();
+    one.stop().await;
+    // `g2` was away, and knows the election that first had this epoch.
+    let forgotten = Primary { storage: "g2".parse().unwrap(), ..recorded };
+    nodes[1].hears(&forgotten).await;
+
+    let two = start("s1", &nodes, store).await;
+    assert_eq!(two.stale_database().unwrap().reported.node.storage, forgotten.storage);
+    two.repair("a backup was put back").await.unwrap();
+    let primary = two.primary(&path("r")).await.unwrap();
+    assert!(primary.epoch > forgotten.epoch, "{primary:?}");
+    for node in &nodes {
+        node.hears(&primary).await;
+    }
+    two.stop().await;
 }

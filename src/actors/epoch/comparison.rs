@@ -17,7 +17,7 @@ use crate::{
         health::Verdict,
         ids::{NodeId, RepositoryId},
     },
-    store::{EpochLogStore, HealthStore, StoreError, StoreOp},
+    store::{EpochLogStore, HealthStore, ListedRepository, StoreError, StoreOp},
     telemetry,
     transport::LatestRecords,
 };
@@ -129,6 +129,8 @@ impl Comparison {
                     if let Some((epoch, _)) = one.election.take_if(|(epoch, _)| epoch.era() >= given.era) {
                         of_this_era = Some(Reported { node: node.clone(), epoch });
                     }
+                    // The database replaces only an earlier epoch, and it may have issued this one twice.
+                    one.election = one.election.map(|(epoch, primary)| (epoch.next().unwrap_or(epoch), primary));
                     found.entry(repository).or_default().merge(one);
                 }
             }
@@ -221,7 +223,9 @@ impl Comparison {
             let listed = self.within(StoreOp::RepositoriesListed, store.repositories_listed(&repositories)).await?;
             let recorded = listed
                 .into_iter()
-                .map(|one| (one.repository, RecordedRepository::new(one.generation, one.epoch, one.replicas)))
+                .map(|ListedRepository { repository, generation, epoch, primary, replicas, .. }| {
+                    (repository, RecordedRepository { generation, epoch, primary, replicas })
+                })
                 .collect();
             let unknown = forgotten(&node.storage, &records, &recorded, &self.restored);
             if unknown.is_empty() && records.are_conclusive(&recorded) {

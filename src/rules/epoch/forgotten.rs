@@ -207,6 +207,8 @@ pub struct RecordedRepository {
     pub generation: Option<Generation>,
     /// The epoch of its primary.
     pub epoch: Option<Epoch>,
+    /// That primary.
+    pub primary: Option<Storage>,
     /// The generations of its replicas.
     pub replicas: BTreeMap<Storage, Generation>,
 }
@@ -215,7 +217,14 @@ impl RecordedRepository {
     /// Creates an answer.
     #[must_use]
     pub fn new(generation: Option<Generation>, epoch: Option<Epoch>, replicas: BTreeMap<Storage, Generation>) -> Self {
-        Self { generation, epoch, replicas }
+        Self { generation, epoch, primary: None, replicas }
+    }
+
+    /// Whether the database has neither this election nor a later one. It may have issued the epoch a second time, before it heard
+    /// from the node.
+    fn lacks(&self, AcceptedEpoch { epoch, primary, .. }: &AcceptedEpoch) -> bool {
+        let is_reissued = self.epoch == Some(*epoch) && self.primary.as_ref().is_some_and(|known| known != primary);
+        self.epoch < Some(*epoch) || is_reissued
     }
 
     /// Whether the database knows that the storage once had this generation. A lost replica keeps its last one as
@@ -261,8 +270,8 @@ pub fn forgotten(
             found.entry(*repository).or_default().writes.insert(storage.clone(), *generation);
         }
     }
-    for AcceptedEpoch { repository, epoch, primary } in &records.epochs {
-        if recorded.get(repository).is_some_and(|known| known.epoch < Some(*epoch)) {
+    for accepted @ AcceptedEpoch { repository, epoch, primary } in &records.epochs {
+        if recorded.get(repository).is_some_and(|known| known.lacks(accepted)) {
             found.entry(*repository).or_default().election = Some((*epoch, primary.clone()));
         }
     }
