@@ -68,7 +68,7 @@ pub fn vote_reason(word: &str) -> String {
         "tls" => "TLS handshake failed",
         "client_certificate_missing" => "asks for a client certificate",
         "client_certificate_refused" => "refuses the client certificate",
-        "unauthenticated" => "asks for credentials, or for others than its `token`",
+        "unauthenticated" => "asks for credentials: its `token` is missing or wrong",
         "permission_denied" => "refuses the credentials",
         "unimplemented" => "has no health service",
         "foreign_fence" => "belongs to another cluster",

@@ -136,7 +136,7 @@ impl EpochLogs {
         reported: EpochLog,
         limit: Duration,
     ) -> Evidence {
-        // An earlier difference that still waits would fit the record again after a loss, and make the node lose its data twice.
+        // Drops what an earlier probe has queued. Recorded after a loss of data, it would count as a second loss.
         self.going_on.send_if_modified(|going_on| {
             going_on.remove(node);
             false
