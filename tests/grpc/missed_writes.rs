@@ -96,13 +96,16 @@ async fn an_epoch_that_a_restored_database_has_issued_again_is_replaced_after_th
     let one = start("s1", &nodes, store.clone()).await;
     create(&one, "r", Some("g1")).await;
     let recorded = one.primary(&path("r")).await.unwrap();
+    create(&one, "later", Some("g1")).await;
+    nodes[0].hears(&one.primary(&path("later")).await.unwrap()).await;
     one.stop().await;
     // `g2` was away, and knows the election that first had this epoch.
     let forgotten = Primary { storage: "g2".parse().unwrap(), ..recorded };
     nodes[1].hears(&forgotten).await;
 
     let two = start("s1", &nodes, store).await;
-    assert_eq!(two.stale_database().unwrap().reported.node.storage, forgotten.storage);
+    let stale = two.stale_database().unwrap().to_string();
+    assert_eq!(stale, "node v/g2 has accepted epoch 1.1 in an election that the database does not know");
     two.repair("a backup was put back").await.unwrap();
     let primary = two.primary(&path("r")).await.unwrap();
     assert!(primary.epoch > forgotten.epoch, "{primary:?}");

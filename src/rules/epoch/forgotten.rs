@@ -227,6 +227,10 @@ impl RecordedRepository {
         self.epoch < Some(*epoch) || is_reissued
     }
 
+    fn up_to_date(&self) -> impl Iterator<Item = &Storage> {
+        self.replicas.iter().filter(|(_, known)| Some(**known) == self.generation).map(|(storage, _)| storage)
+    }
+
     /// Whether the database knows that the storage once had this generation. A lost replica keeps its last one as
     /// `-1 - generation`.
     fn knows(&self, storage: &Storage, generation: Generation) -> bool {
@@ -271,8 +275,20 @@ pub fn forgotten(
         }
     }
     for accepted @ AcceptedEpoch { repository, epoch, primary } in &records.epochs {
-        if recorded.get(repository).is_some_and(|known| known.lacks(accepted)) {
-            found.entry(*repository).or_default().election = Some((*epoch, primary.clone()));
+        let Some(known) = recorded.get(repository).filter(|known| known.lacks(accepted)) else { continue };
+        let one = found.entry(*repository).or_default();
+        one.election = Some((*epoch, primary.clone()));
+        // Both primaries of this epoch have acknowledged writes. The higher generation stays, and the other history is lost.
+        if known.epoch == Some(*epoch)
+            && !known.up_to_date().any(|current| current == storage)
+            && !restored.contains_key(repository)
+            && records.writes.iter().any(|write| (write.repository, write.epoch) == (*repository, *epoch))
+        {
+            if one.writes.is_empty() {
+                one.lost.insert(storage.clone());
+            } else {
+                one.lost.extend(known.up_to_date().cloned());
+            }
         }
     }
     found
@@ -389,6 +405,24 @@ mod tests {
         assert!(!lost(recorded(12, 6, &[("g1", -12)])), "the replica was lost later, and the database knows it");
         assert!(!lost(recorded(12, 6, &[])), "the replica was deleted later");
         assert!(!lost(recorded(12, 5, &[("g1", 10)])), "the same primary has all writes");
+    }
+
+    #[test]
+    fn of_two_histories_under_one_epoch_the_one_that_is_lost_is_named() {
+        let accepted = AcceptedEpoch::new(RepositoryId(1), epoch(5), storage("g2"));
+        let records = NodeRecords::new(vec![accepted], vec![write(1, 12, 5)]);
+        for (what, generation, lost) in [
+            ("the database's primary has acknowledged nothing", 10, None),
+            ("it has a lower generation", 11, Some("g1")),
+            ("it has the same", 12, Some("g2")),
+            ("it has a higher one", 13, Some("g2")),
+        ] {
+            let known = recorded(generation, 5, &[("g1", generation), ("g2", 10)]);
+            let known = [(RepositoryId(1), RecordedRepository { primary: Some(storage("g1")), ..known })].into();
+            let found = &forgotten(&storage("g2"), &records, &known, &BTreeMap::new())[&RepositoryId(1)];
+            assert_eq!(found.lost, lost.map(storage).into_iter().collect(), "{what}");
+            assert_eq!(found.writes.is_empty(), lost == Some("g2"), "{what}");
+        }
     }
 
     #[test]

@@ -72,7 +72,11 @@ pub struct StaleDatabase {
 impl fmt::Display for StaleDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let StaleDatabase { reported: Reported { node, epoch }, given } = self;
-        write!(f, "node {node} has accepted epoch {epoch}, but the database has issued none above {given}")
+        if given.reaches(*epoch) {
+            write!(f, "node {node} has accepted epoch {epoch} in an election that the database does not know")
+        } else {
+            write!(f, "node {node} has accepted epoch {epoch}, but the database has issued none above {given}")
+        }
     }
 }
 
@@ -166,7 +170,9 @@ impl EpochReports {
             self.needs_new_era = true;
             // Kept from the first detection: a new era must be above it.
             let issued = self.stale_database.as_ref().map_or(given, |known| known.given);
-            Some(StaleDatabase { reported: highest.clone(), given: issued })
+            // The node with the highest epoch may agree with the database.
+            let witness = self.stale_database.as_ref().filter(|_| issued.reaches(highest.epoch));
+            Some(StaleDatabase { reported: witness.map_or(highest, |known| &known.reported).clone(), given: issued })
         };
         let changed = self.stale_database != now;
         self.stale_database = now;
