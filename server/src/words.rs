@@ -121,6 +121,7 @@ pub fn change_reason(word: &str) -> String {
         "writes_failed" => "its writes failed",
         "replication_failed" => "its writes reached too few replicas",
         "unreachable" => "it was unreachable, and the supervisors that voted it up were silent",
+        "forgotten" => "the database had forgotten a later election",
         "handed_over" => "its sidecar could not vouch for its data",
         "switchover" => "planned switchover",
         "balance" => "primaries were spread",

@@ -119,3 +119,16 @@ async fn a_control_stream_is_opened_again_after_a_panic_in_a_request() {
     wait::until("the request is carried out", LIMIT, || sidecar.was_served()).await;
     assert!(link.0.load(Ordering::Relaxed));
 }
+
+#[actix::test]
+async fn an_election_that_a_standby_lacks_is_overruled_when_its_primary_asks() {
+    let world = World::new(Profile::Default);
+    let mut sidecar = Sidecar::asking_for(&world, RequestKind::InSync).await;
+    let forgotten = sidecar.request.claim.epoch.next().unwrap();
+    sidecar.request.claim.epoch = forgotten;
+    world.store.replace_database();
+    let ports = Ports::new(world.store.clone(), sidecar);
+    let one = Supervisor::assemble(world.config("s1"), ports).await.unwrap();
+    let is_later = async || one.repository(&path("r")).await.unwrap().facts.epoch > Some(forgotten);
+    wait::until_async("a later epoch", LIMIT, is_later).await;
+}

@@ -94,6 +94,12 @@ impl Claim {
         Some(Self { repository: facts.repository, epoch: facts.epoch?, primary: Some(facts.primary.clone()?) })
     }
 
+    /// Whether the database was replaced since this election, and has neither it nor a later one.
+    #[must_use]
+    pub fn is_forgotten(&self, facts: &ElectionFacts) -> bool {
+        self.epoch.era() < facts.era && facts.epoch <= Some(self.epoch) && Claim::of(facts).as_ref() != Some(self)
+    }
+
     /// Whether it replaces the other one.
     #[must_use]
     pub fn is_after(&self, other: &Claim) -> bool {

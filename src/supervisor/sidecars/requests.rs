@@ -9,6 +9,7 @@ use crate::{
         ids::{NodeId, Storage},
         sidecar::{Claim, HandOver, Order, Reply, Request, RequestKind, hand_over},
     },
+    store::ElectionSnapshot,
     supervisor::{Supervisor, Written, removal::LOST, switchover::Occasion},
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -23,6 +24,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let facts = &read.facts;
         if (&facts.virtual_storage, facts.relative_path.as_str()) != (&node.virtual_storage, path) {
             return Err(Error::RepositoryNotFound);
+        }
+        if claim.is_forgotten(facts) {
+            return self.overrule(node, &claim, read).await;
         }
         if Claim::of(facts).as_ref() != Some(&claim) || !facts.up_to_date().contains(&node.storage) {
             return self.later_election(&claim).await;
@@ -69,6 +73,18 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             }
         }
         self.later_election(&claim).await
+    }
+
+    /// Gives the recorded primary an epoch above a forgotten one. A router can bring that to the nodes after they were compared with
+    /// the database. Without the comparison the election could lose this node's writes.
+    async fn overrule(&self, node: &NodeId, forgotten: &Claim, read: ElectionSnapshot) -> Result<Option<Order>, Error> {
+        let is_compared = self.inner.shared.comparison.borrow().nodes.contains_key(node);
+        if let Some(primary) = read.facts.primary.clone().filter(|_| is_compared) {
+            let (epoch, occasion) = (read.facts.epoch, Occasion { why: "forgotten", drains: false, renews: true });
+            // If it is unfit, an election is due.
+            _ = self.change_primary(read, &primary, epoch, occasion).await;
+        }
+        self.later_election(forgotten).await
     }
 
     /// Holds the election if it is due. The old primary's calls wait until it hears of it.
