@@ -161,6 +161,17 @@ pub enum Error {
     /// The nodes cannot do this, or a store or manager of your own lacks an optional method.
     #[error("not supported: {0}")]
     Unsupported(&'static str),
+    /// A node still has the data of an erased repository at this path.
+    #[error(
+        "{storage} has not yet deleted the data of the last repository at {path}: wait for that, as `quorate moves` shows it, or \
+         decommission and remove the node"
+    )]
+    BeingErased {
+        /// The path.
+        path: crate::rules::ids::RelativePath,
+        /// One such node.
+        storage: Storage,
+    },
     /// A sidecar has not carried out a command, or not said so.
     #[error("the sidecar {storage} has failed: {why}")]
     Sidecar {
@@ -249,6 +260,7 @@ impl Error {
             | Error::PrimaryNotConfigured(_)
             | Error::Unsupported(_)
             | Error::Sidecar { .. }
+            | Error::BeingErased { .. }
             | Error::StaleEpoch(_)
             | Error::DatabaseBehind(_)
             | Error::Refused(_)
@@ -295,6 +307,7 @@ impl Error {
             Error::Timeout(_) => "timeout",
             Error::Busy => "busy",
             Error::Unsupported(_) => "unsupported",
+            Error::BeingErased { .. } => "being_erased",
             Error::Sidecar { .. } => "sidecar_failed",
             Error::Stopped => "stopped",
         }

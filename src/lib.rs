@@ -76,6 +76,8 @@ pub mod manager;
 pub mod messages;
 #[cfg(feature = "grpc")]
 pub mod node;
+#[cfg(feature = "runtime")]
+pub mod placement;
 mod renamed;
 #[cfg(feature = "runtime")]
 pub mod replication;

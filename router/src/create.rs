@@ -5,7 +5,7 @@ use super::service::{Calls, Shared};
 use quorate::{
     Error,
     rules::{election::Target, ids::RepositoryId},
-    store::{NewRepository, Refused},
+    store::Refused,
 };
 use std::{
     collections::HashMap,
@@ -93,10 +93,7 @@ impl Calls {
     /// Goes on if the call is cancelled.
     pub(super) async fn create(&self, target: &Target) -> Result<(), Error> {
         let Target::Path(virtual_storage, path) = target else { return Err(Error::RepositoryNotFound) };
-        let config = self.supervisor.config();
-        let here = config.virtual_storages.iter().filter(|of| of.name == *virtual_storage);
-        let storages = here.flat_map(|of| of.nodes.iter().map(|node| node.storage.clone())).collect();
-        let new = NewRepository::new(virtual_storage.clone(), path.clone(), storages);
+        let new = self.supervisor.empty_repository(virtual_storage, path.clone())?;
         let creator = Creator::new(self, target);
         let creating = async move {
             match creator.shared.supervisor.repository_create(&new).await {

@@ -34,7 +34,7 @@ pub async fn read_all(config: &Config) -> Result<Answer<FullOverview>, Error> {
 
 async fn read_from(store: &dyn Store, config: &Config) -> Result<Answer<FullOverview>, Error> {
     const UNSUPPORTED: Error = Error::Unsupported("this database has no data for operators");
-    let began = Instant::now();
+    let (config, began) = (&quorate::placement::with_stored_nodes(store, config).await?, Instant::now());
     let inspection = store.inspection_store().ok_or(UNSUPPORTED)?;
     let cluster = ClusterStatus::read(store).await?.ok_or(UNSUPPORTED)?;
     let health = store.health_facts().await?;

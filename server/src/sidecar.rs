@@ -1,12 +1,13 @@
 //! `quorate sidecar`: a [`Sidecar`] as a process of its own, with its port, its signals and the process of its service.
 
 use crate::{
-    cli::{Exit, Trouble},
+    cli::{Exit, How, Trouble, change::report, client::Client},
     daemon::{LogFormat, log},
 };
 use futures_util::future::OptionFuture;
-use quorate::transport::NodeAddress;
+use quorate::{rules::backoff::Backoff, transport::NodeAddress};
 use quorate_router::port::{acceptor, secured};
+use quorate_server::model::PlacementOperation;
 use quorate_sidecar::{CommandLines, Commands, Settings, Sidecar, Snapshots, connect};
 use rustix::process::{Pid, Signal, kill_process_group};
 use sd_notify::{NotifyState, notify};
@@ -38,6 +39,8 @@ const LOCK_WAIT: Duration = Duration::from_secs(10);
 /// The time for which the sidecar outlives its service, to tell routers which write has crashed it.
 const LAST_WORDS: Duration = Duration::from_millis(250);
 
+const JOIN_RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+
 /// What to run.
 pub(crate) struct Plan {
     pub(crate) settings: Settings,
@@ -48,6 +51,8 @@ pub(crate) struct Plan {
     /// Empty: something else starts the service.
     pub(crate) command: Vec<OsString>,
     pub(crate) json_log: bool,
+    /// The request that adds the node, and where to send it.
+    pub(crate) join: Option<(Client, PlacementOperation)>,
 }
 
 fn failed(why: impl Display) -> Trouble {
@@ -69,7 +74,7 @@ pub(crate) fn run(plan: Plan) -> Result<Exit, Trouble> {
     Ok(ended.map_or_else(|why| why.exit, |()| Exit::Well))
 }
 
-async fn serve(Plan { settings, listen, service, snapshots, command, .. }: Plan) -> Result<(), Trouble> {
+async fn serve(Plan { settings, listen, service, snapshots, command, join, .. }: Plan) -> Result<(), Trouble> {
     let (mut terminated, mut interrupted) =
         (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
     let identity = settings.dial.tls_identity.as_ref();
@@ -89,6 +94,7 @@ async fn serve(Plan { settings, listen, service, snapshots, command, .. }: Plan)
     tokio::select! {
         _ = terminated.recv() => {}
         _ = interrupted.recv() => {}
+        never = add_node(join) => match never {},
         Some(why) = OptionFuture::from(service.as_mut().map(|service| until_ended(service, &sidecar))) => {
             sidecar.fail(why.clone());
             sleep(LAST_WORDS).await;
@@ -98,6 +104,29 @@ async fn serve(Plan { settings, listen, service, snapshots, command, .. }: Plan)
     _ = notify(&[NotifyState::Stopping]);
     sidecar.stop().await;
     OptionFuture::from(service.map(stop)).await.transpose().map(drop)
+}
+
+/// Tries until a supervisor has accepted or refused it. The sidecar runs either way: an expired token must not stop a node that has joined.
+async fn add_node(join: Option<(Client, PlacementOperation)>) -> Infallible {
+    if let Some((client, operation)) = join {
+        let change = How { reason: Some("it joins by itself".to_owned()), expect: None, yes: true, dry_run: false }
+            .placement(operation);
+        let (mut retry, attempt) = (JOIN_RETRY, async || match report(&change.plan(&client).await?)?.changes {
+            true => change.submit(&client).await.map(drop),
+            false => Ok(()),
+        });
+        loop {
+            match attempt().await {
+                Ok(()) => break tracing::info!("the node is in the cluster"),
+                Err(why) if why.retryable || why.exit == Exit::Unknown => {
+                    tracing::warn!(error = %why, "the node cannot join yet")
+                }
+                Err(why) => break tracing::error!(error = %why, "the node may not join"),
+            }
+            sleep(retry.pause()).await;
+        }
+    }
+    std::future::pending().await
 }
 
 async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sidecar: Arc<Sidecar>) -> Infallible {

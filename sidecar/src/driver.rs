@@ -319,6 +319,7 @@ impl Driver {
                 });
             }
             Effect::Remove => {
+                self.on_disk(|store, path, head| store.purge(path, head)).await?;
                 self.work.spawn(async move {
                     Input::Removed(succeeds(&shared, &path, "removal", shared.snapshots.remove(&path)).await)
                 });

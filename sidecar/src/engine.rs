@@ -283,7 +283,15 @@ impl Engine {
         };
         match command {
             Command::CatchUp(route) => shared.call(path, Call::CatchUp(route)).next().await.map(drop),
-            Command::Remove(claim) => shared.call(path, Call::Remove(claim)).next().await.map(drop),
+            Command::Remove(claim) => match shared.call(path, Call::Remove(claim.clone())).next().await {
+                // A restored database repeats an erasure, although the path has had another repository since.
+                Err(Error::Refused(Refusal::Fenced(by)))
+                    if claim.primary.is_none() && by.repository != claim.repository =>
+                {
+                    Ok(())
+                }
+                removed => removed.map(drop),
+            },
             Command::Fence(claim) => stored(Input::Fence(claim)).await,
             Command::Resync => stored(Input::Resync).await,
             Command::Verify(route) => shared.verify(path, route).await,
@@ -334,6 +342,15 @@ impl Engine {
     /// Tells operators why a repository does not serve, if that goes on.
     pub(crate) fn is_blocked(&self, path: &str, repository: RepositoryId, why: &str) {
         self.shared.findings.block(path, &self.shared.name, repository, why);
+    }
+
+    /// Replaces each path by the repository that this node last served there, and leaves the others out.
+    pub(crate) async fn by_repository(&self, sizes: Vec<(String, u64)>) -> io::Result<Vec<(RepositoryId, u64)>> {
+        let known = |store: &Store, (path, bytes): (String, u64)| {
+            let claim = store.load(&path).ok()?.1.durable.fence.filter(|claim| claim.primary.is_some())?;
+            Some((claim.repository, bytes))
+        };
+        self.shared.blocking(move |store| Ok(sizes.into_iter().filter_map(|size| known(store, size)).collect())).await
     }
 
     pub(crate) fn blocked(&self) -> BTreeSet<RepositoryId> {

@@ -4,6 +4,7 @@ use crate::{
     disk::Disk,
     network::{Machine, Network},
     node::{Node, lock, node_id, virtual_storage},
+    placement::Change,
     plan::{Event, Loss, Outage, Phase, Step},
     records::Records,
     removal::Life,
@@ -13,7 +14,7 @@ use crate::{
 use futures_util::{FutureExt as _, future::join_all};
 use quorate::{
     rules::{cache::lookup::Freshness, election::Target, ids::RepositoryId},
-    store::{ChangeFeed as _, ReplicationStore as _, memory::MemoryStore},
+    store::memory::MemoryStore,
 };
 use std::{
     error::Error,
@@ -29,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 /// How long a loss of data waits until all replicas are up to date, before it is left out.
-const WHOLE_WITHIN: Duration = Duration::from_secs(30);
+pub(crate) const WHOLE_WITHIN: Duration = Duration::from_secs(30);
 /// Time after the loss of a disk in which nothing else goes wrong.
 const AFTER_DISK: Duration = Duration::from_secs(2);
 /// The same for the database: nodes are asked what it has forgotten.
@@ -62,6 +63,7 @@ pub(crate) struct World {
     pub(crate) routers: Arc<[Channel]>,
     /// Numbers of supervisors and nodes.
     pub(crate) count: (usize, usize),
+    pub(crate) has_moves: bool,
 }
 
 impl World {
@@ -80,8 +82,9 @@ impl World {
         self.records.allow_single_copies(phase.loss.is_none());
         join_all(phase.steps.iter().map(|step| self.step(step))).await;
         let Some((_, loss)) = phase.loss else { return Ok(()) };
-        if timeout(WHOLE_WITHIN, self.until_whole()).await.is_err() {
-            self.say(format!("{loss:?} is left out: {}", self.not_whole().await.unwrap_or_default()));
+        self.settle_nodes().await;
+        if timeout(WHOLE_WITHIN, self.until_whole(false)).await.is_err() {
+            self.say(format!("{loss:?} is left out: {}", self.not_whole(false).await.unwrap_or_default()));
             return Ok(());
         }
         let mut recorded = None;
@@ -121,6 +124,10 @@ impl World {
             Loss::PromotedStandby { outdated } => {
                 let standby = self.database.backup();
                 // What it lacks.
+                if self.has_moves {
+                    self.change_placement(Change::Move { repository: 0, turn: 0, is_cancelled: true }, phase.away)
+                        .await;
+                }
                 self.miss_writes(outdated).await?;
                 for number in 0..self.repositories.len() {
                     self.operate(&Event::Move { repository: number, to: number % self.count.1 + 1 }, Duration::ZERO)
@@ -147,7 +154,12 @@ impl World {
                     lock(&self.life).iter_mut().for_each(Life::end);
                 }
                 self.start_supervisors();
-                tokio::join!(self.repair(), self.try_as_primary(outdated));
+                // As the documentation demands: first the nodes that the backup lacks.
+                let repair = async {
+                    self.settle_nodes().await;
+                    self.repair().await;
+                };
+                tokio::join!(repair, self.try_as_primary(outdated));
             }
         }
         if !is_last {
@@ -273,6 +285,7 @@ impl World {
             Event::ElectionRace { repository, node } => self.race_elections(repository, node, step.lasting).await,
             Event::CopyRace { repository, supervisor } => self.race_copies(repository, supervisor).await,
             Event::Remove => self.remove_and_create().await,
+            Event::Placement(change) => self.change_placement(change, step.lasting).await,
             Event::DatabaseDown => self.stop_database(step.lasting).await,
             Event::Storm(number) => {
                 let silent = self.freeze(Machine::Node(number), step.lasting);
@@ -406,6 +419,7 @@ impl World {
         self.network.heal();
         (1..=self.count.1).for_each(|number| self.start_node(number));
         self.start_supervisors();
+        self.settle_nodes().await;
         let healed = async {
             loop {
                 if let Some((_, running)) = self.supervisors.all().first() {
@@ -422,60 +436,6 @@ impl World {
         };
         if timeout(Duration::from_secs(60), healed).await.is_err() {
             self.records.broken(format_args!("no supervisor ends drains and pauses within a minute after all faults"));
-        }
-    }
-
-    /// Why not everything runs and is up to date.
-    pub(crate) async fn not_whole(&self) -> Option<String> {
-        if self.supervisors.all().len() < self.count.0 {
-            return Some("a supervisor does not run".to_owned());
-        }
-        let later = self.later_repository().await;
-        for (path, repository) in self.repositories.iter().chain(&later) {
-            let known = self.database.up_to_date(&Target::Id(*repository)).await.ok().flatten();
-            let storages = known.map(|known| known.storages).unwrap_or_default();
-            if storages.len() < self.count.1 {
-                return Some(format!("of the replicas of {path} only {storages:?} are up to date"));
-            }
-        }
-        let queued = self.database.replications_count().await.unwrap_or_default();
-        (!queued.is_empty()).then(|| format!("replicas are queued for copies: {queued:?}"))
-    }
-
-    pub(crate) async fn until_whole(&self) {
-        while self.not_whole().await.is_some() {
-            sleep(Duration::from_millis(100)).await;
-        }
-    }
-
-    /// The checks at the end, when nothing is written any more.
-    pub(crate) async fn check(&self) {
-        let of = |node: &Node| {
-            let mut logs = lock(&node.disk.logs).clone();
-            logs.retain(|repository, _| *repository != 0 || lock(&self.life).is_some());
-            logs
-        };
-        let read = || lock(&self.nodes).iter().map(of).collect::<Vec<_>>();
-        // Behind sidecars a write runs to its end, also if its client has given up.
-        let are_equal = async {
-            while self.records.has_sidecars() && read().windows(2).any(|pair| pair[0] != pair[1]) {
-                sleep(Duration::from_millis(100)).await;
-            }
-        };
-        if timeout(WHOLE_WITHIN, are_equal).await.is_err() {
-            self.records.broken(format_args!("the replicas differ {WHOLE_WITHIN:?} after the last write"));
-        }
-        let logs = read();
-        for (_, repository) in self.repositories.iter() {
-            for (number, log) in logs.iter().enumerate() {
-                self.records.check_log(number + 1, repository.0, log.get(&repository.0).map_or(&[][..], Vec::as_slice));
-            }
-        }
-        for (number, running) in self.supervisors.all() {
-            let waiting = running.router.status().waiting;
-            if waiting > 0 {
-                self.records.broken(format_args!("{waiting} calls still wait in the router of s{number}"));
-            }
         }
     }
 }

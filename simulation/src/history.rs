@@ -7,6 +7,7 @@ use crate::{
     memory,
     network::{Machine, Network, SIMULATED},
     node::{Node, lock, node_id, virtual_storage},
+    placement::REBUILD_DELAY,
     plan::Plan,
     records::{Ending, Records, Time},
     reports,
@@ -18,8 +19,8 @@ use quorate::{
     Config,
     config::{NodeConfig, VirtualStorageConfig},
     replication::ReplicationOptions,
-    rules::{ids::RelativePath, settings::Profile},
-    store::{NewRepository, Outcome, RepositoryStore as _, memory::MemoryStore},
+    rules::{ids::RelativePath, placement::PlacementSettings, settings::Profile},
+    store::{NewRepository, Outcome, RepositoryStore as _, memory::MemoryStore, placement::PlacementStore as _},
 };
 use quorate_router::RouterOptions;
 use std::{
@@ -109,7 +110,7 @@ pub(crate) fn play(seed: u64, plan: &Plan, folder: &Path, is_printed: bool) -> R
 fn config(plan: &Plan) -> Config {
     let mut config = Config::new(Profile::Default, "sqlite:unused");
     let mut cluster = VirtualStorageConfig::new(virtual_storage());
-    for number in 1..=plan.nodes {
+    for number in 1..=plan.configured() {
         let address = format!("tcp://{}", Machine::Node(number).address());
         cluster.nodes.push(NodeConfig::new(node_id(number).storage, address));
     }
@@ -143,11 +144,18 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
     // As in the program.
     replication.first_pause = Duration::from_secs(1);
     replication.per_node = plan.copies_per_node;
+    if plan.has_moves {
+        let (before, mut after) = (PlacementSettings::default(), PlacementSettings::default());
+        after.rebuild_delay = REBUILD_DELAY;
+        database.placement_change(None, &before, &after).await?;
+    }
+    records.compare_deletions_with(database.clone());
     let mut repositories = Vec::new();
     for number in 0..plan.repositories {
         let path = format!("r{number}");
-        let storages = (1..=plan.nodes).map(|node| node_id(node).storage).collect();
-        let new = NewRepository::new(virtual_storage(), RelativePath::new(&path)?, storages);
+        let storages: Vec<_> = (1..=plan.replicas()).map(|node| node_id(node).storage).collect();
+        let mut new = NewRepository::new(virtual_storage(), RelativePath::new(&path)?, storages.clone());
+        new.assignments.extend(storages.into_iter().filter(|_| plan.has_moves));
         let Outcome::Done(created) = database.repository_create(&new).await? else {
             return Err("no repository".into());
         };
@@ -185,6 +193,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         life: Mutex::default(),
         routers: channels.clone(),
         count: (plan.supervisors, plan.nodes),
+        has_moves: plan.has_moves,
     };
     serve(&channels, &repositories, records, "the start").await;
     let follower = Follower::new(supervisors.clone());
@@ -199,7 +208,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
             channels: channels.clone(),
             repositories: repositories.clone(),
             pause: plan.pause,
-            majority: plan.nodes / 2 + 1,
+            majority: plan.replicas() / 2 + 1,
             last: None,
         };
         tokio::spawn(client.run(stops.clone()))
@@ -218,9 +227,11 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
     for client in working {
         client.await?;
     }
-    if timeout(COPIED_WITHIN, world.until_whole()).await.is_err() {
-        records
-            .broken(format_args!("{} {COPIED_WITHIN:?} after all faults", world.not_whole().await.unwrap_or_default()));
+    if timeout(COPIED_WITHIN, world.until_whole(true)).await.is_err() {
+        records.broken(format_args!(
+            "{} {COPIED_WITHIN:?} after all faults",
+            world.not_whole(true).await.unwrap_or_default()
+        ));
     }
     world.check().await;
     until_all_work(&supervisors, &follower, records).await;

@@ -24,6 +24,8 @@ mod history;
 mod memory;
 mod network;
 mod node;
+mod outcome;
+mod placement;
 mod plan;
 mod races;
 mod records;

@@ -164,6 +164,7 @@ impl ReplicaData for Service {
         Ok(())
     }
     async fn remove(&self, repository: &StoredRepository) -> Result<(), Status> {
+        self.records.deletes(self.number, repository.id.0).await;
         lock(&self.logs).remove(&repository.id.0);
         Ok(())
     }

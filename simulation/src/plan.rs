@@ -1,6 +1,6 @@
 //! What goes wrong in a history, and what operators do meanwhile: drawn from the seed before it begins.
 
-use crate::network::Machine;
+use crate::{network::Machine, placement::Change};
 use quorate::store::StoreOp;
 use std::time::Duration;
 
@@ -17,6 +17,9 @@ const PANICS_IN: [StoreOp; 8] = [
     StoreOp::EpochLogsRecord,
 ];
 
+/// From this seed on every history has moves. Below it each fourth one has.
+const ONLY_MOVES: u64 = 1_000_000_000;
+
 /// The course of a history.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
@@ -24,6 +27,8 @@ pub(crate) struct Plan {
     pub(crate) nodes: usize,
     /// Whether the nodes are sidecars. It does not depend on the seed.
     pub(crate) has_sidecars: bool,
+    /// Whether replicas move. The last two nodes are then in no configuration file.
+    pub(crate) has_moves: bool,
     pub(crate) repositories: usize,
     pub(crate) clients: usize,
     /// Longest pause of a client between two calls, in milliseconds.
@@ -107,6 +112,7 @@ pub(crate) enum Event {
     Reload(usize),
     /// A further repository is created, removed, and created again. Only with sidecars.
     Remove,
+    Placement(Change),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,6 +140,8 @@ impl Plan {
         let mut random = fastrand::Rng::with_seed(seed);
         let supervisors = [3, 3, 3, 3, 3, 3, 3, 4, 5, 7][random.usize(..10)];
         let nodes = [3, 3, 3, 3, 3, 4, 5][random.usize(..7)];
+        let has_moves = seed.is_multiple_of(4) || seed >= ONLY_MOVES;
+        let nodes = if has_moves { nodes.min(4) + 2 } else { nodes };
         let repositories = random.usize(1..=3);
         let mut number = 0;
         let mut next = || {
@@ -165,8 +173,20 @@ impl Plan {
         let (clients, repeats) = ([1, 1, 2, 3][random.usize(..4)], random.bool());
         let pause = [20, 50, 200, 1_000][random.usize(..4)];
         let copies_per_node = [1, 4][random.usize(..2)];
-        let checks_reports = random.u8(..3) == 0;
-        if has_sidecars && random.u8(..4) == 0 {
+        let checks_reports = random.u8(..3) == 0 && !has_moves;
+        for phase in phases.iter_mut().filter(|_| has_moves) {
+            for _ in 0..random.usize(1..=3) {
+                let (at, lasting) = (Duration::from_millis(random.u64(0..2_000)), lasting(&mut random));
+                number += 1;
+                phase.steps.push(Step {
+                    number,
+                    at,
+                    lasting,
+                    what: Event::Placement(Change::of(&mut random, nodes, repositories)),
+                });
+            }
+        }
+        if has_sidecars && !has_moves && random.u8(..4) == 0 {
             let (at, phase) = (Duration::from_millis(random.u64(0..2_000)), random.usize(..phases.len()));
             phases[phase].steps.push(Step { number: number + 1, at, lasting: Duration::ZERO, what: Event::Remove });
         }
@@ -174,6 +194,7 @@ impl Plan {
             supervisors,
             nodes,
             has_sidecars,
+            has_moves,
             repositories,
             clients,
             pause,
@@ -182,6 +203,16 @@ impl Plan {
             checks_reports,
             phases,
         }
+    }
+
+    /// The number of nodes in the configuration files.
+    pub(crate) fn configured(&self) -> usize {
+        if self.has_moves { self.nodes - 2 } else { self.nodes }
+    }
+
+    /// The number of replicas that each repository has at first.
+    pub(crate) fn replicas(&self) -> usize {
+        if self.has_moves { crate::placement::FACTOR } else { self.nodes }
     }
 
     /// The numbers of all steps and losses.

@@ -1,12 +1,18 @@
 //! What has happened in a history, and the promises that it must keep.
 
-use crate::{node::lock, seeded};
-use quorate::rules::epoch::Epoch;
+use crate::{
+    node::{lock, node_id},
+    seeded,
+};
+use quorate::{
+    rules::{election::Target, epoch::Epoch, ids::RepositoryId},
+    store::{ElectionStore as _, memory::MemoryStore},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     hash::{Hash as _, Hasher as _},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::Duration,
 };
 use tokio::{sync::watch, time::Instant};
@@ -62,6 +68,7 @@ struct Shared {
     repeats: bool,
     has_sidecars: bool,
     state: Mutex<State>,
+    database: OnceLock<Arc<MemoryStore>>,
     broken: watch::Sender<Option<String>>,
 }
 
@@ -89,7 +96,7 @@ impl Records {
     /// `repeats`: whether writes may be repeated, because the service applies each only once.
     pub(crate) fn new(is_printed: bool, repeats: bool, has_sidecars: bool) -> Self {
         let (began, state, broken) = (Instant::now(), Mutex::default(), watch::Sender::new(None));
-        Self(Arc::new(Shared { began, is_printed, repeats, has_sidecars, state, broken }))
+        Self(Arc::new(Shared { began, is_printed, repeats, has_sidecars, state, database: OnceLock::new(), broken }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -195,6 +202,22 @@ impl Records {
         let Write { ended, is_repeated, removed_from, .. } = self.state().writes[entry as usize];
         if let (Some((_, Ending::Acknowledged)), false, Some(node)) = (ended, is_repeated, removed_from) {
             self.broken(format_args!("a copy has removed the acknowledged write {entry} from g{node}"));
+        }
+    }
+
+    pub(crate) fn compare_deletions_with(&self, database: Arc<MemoryStore>) {
+        _ = self.0.database.set(database);
+    }
+
+    /// A node deletes its replica. The database must not count on it.
+    pub(crate) async fn deletes(&self, node: usize, repository: i64) {
+        self.say(format_args!("g{node} deletes repository {repository}"));
+        let Some(database) = self.0.database.get() else { return };
+        let read = database.election_facts(&Target::Id(RepositoryId(repository))).await.ok().flatten();
+        if read.is_some_and(|read| read.facts.up_to_date().contains(&node_id(node).storage)) {
+            self.broken(format_args!(
+                "g{node} deletes its replica of repository {repository}, which counts as up to date"
+            ));
         }
     }
 

@@ -93,7 +93,7 @@ impl World {
         Some((PATH.to_owned(), self.facts().await?.repository))
     }
 
-    fn operator(&self) -> Option<Supervisor> {
+    pub(crate) fn operator(&self) -> Option<Supervisor> {
         self.supervisors.all().into_iter().next().map(|(_, running)| running.supervisor)
     }
 

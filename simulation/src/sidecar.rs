@@ -7,7 +7,11 @@ use crate::{
     records::{Entry, Records},
     upload::{self, Upload},
 };
-use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures_util::{
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use proto::{Blob, GetRequest, ListRequest, PutReply, blobs_server};
 use quorate::{rules::ids::RepositoryId, transport::grpc::BytesCodec};
 use quorate_sidecar::{Body, Data, Settings, Sidecar, Simulated, Snapshots};
@@ -140,7 +144,17 @@ impl Snapshots for Service {
     }
 
     fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>> {
-        self.import(path, stream::empty().boxed())
+        let (service, id, emptied) = (self.clone(), self.id(path), self.import(path, stream::empty().boxed()));
+        Box::pin(async move {
+            service.records.deletes(service.number, id).await;
+            emptied.await
+        })
+    }
+
+    fn sizes(&self) -> BoxStream<'static, io::Result<(String, u64)>> {
+        let logs = lock(&self.logs);
+        let size = |(path, id): &(String, RepositoryId)| Some(Ok((path.clone(), 100 * logs.get(&id.0)?.len() as u64)));
+        stream::iter(self.repositories.iter().filter_map(size).collect::<Vec<_>>()).boxed()
     }
 
     fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>> {

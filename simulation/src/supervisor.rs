@@ -122,6 +122,7 @@ impl Supervisors {
         let store = Arc::new(self.database.over(Arc::new(link)));
         let supervisor = Supervisor::assemble(config, Ports::new(store, transport)).await?;
         supervisor.start_replication(Arc::new(NodeTransfer), self.replication).await?;
+        supervisor.start_mover()?;
         let router = LocalRouter::new(supervisor.clone(), self.router.clone())?;
         Ok(Running { supervisor, router })
     }

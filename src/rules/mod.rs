@@ -11,6 +11,7 @@
 //! | [`health`] | whether a node is up: one supervisor's opinion, and the quorum's verdict |
 //! | [`election`] | which storage becomes primary, and which storages host a repository |
 //! | [`quorum`] | how many replicas must apply a write, and whether a repository can be written |
+//! | [`placement`] | where replicas belong, and the steps of a move |
 //! | [`failover`] | the order in which a dead node's repositories fail over |
 //! | [`cache`] | what is cached and for how long |
 //! | [`inspection`] | what operators see: availability, forecasts, summaries of changes |
@@ -36,6 +37,7 @@ pub mod health;
 pub mod ids;
 pub mod inspection;
 pub mod labels;
+pub mod placement;
 pub mod quorum;
 #[doc(hidden)]
 pub mod replication;

@@ -103,6 +103,11 @@ operations! {
     RepositoryStates => "repository_states",
     RepositoriesSearch => "repositories_search",
     WriteDemands => "write_demands",
+    Placement => "placement",
+    PlacementChange => "placement_change",
+    Moves => "moves",
+    MovesAdvance => "moves_advance",
+    Deletions => "deletions",
 }
 
 /// The kind of error; one for each case that callers handle differently.

@@ -29,6 +29,8 @@ mod listing;
 mod operations;
 #[cfg(feature = "postgres")]
 mod outcome;
+#[doc(hidden)]
+pub mod placement;
 mod replication;
 mod repositories;
 #[cfg(any(feature = "postgres", feature = "sqlite"))]

@@ -90,6 +90,9 @@ impl Done {
     pub(super) fn epoch(self) -> Option<Epoch> {
         self.epoch
     }
+    pub(super) fn counted(self) -> Option<u32> {
+        self.copies
+    }
     pub(super) fn nothing(self) -> Option<()> {
         Some(())
     }

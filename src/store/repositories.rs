@@ -124,6 +124,11 @@ pub trait RepositoryStore: Send + Sync {
     fn replication_store(&self) -> Option<&dyn ReplicationStore> {
         None
     }
+    /// `None` (default): nodes come only from the configuration, and replicas do not move.
+    #[doc(hidden)]
+    fn placement_store(&self) -> Option<&dyn super::placement::PlacementStore> {
+        None
+    }
 }
 
 /// Time limit for counting all repositories: 30 s. One million took about 12 s on two busy processors.

@@ -181,23 +181,38 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Tells the up-to-date nodes their generation. Returns `false` if they have fences and none has recorded it.
     async fn record_on_nodes(&self, facts: &ElectionFacts, fence: &Fence, generation: Generation) -> bool {
-        let shared = &self.inner.shared;
         let primary = facts.led_by(fence.primary.clone(), Some(fence.epoch));
         let current = facts.replicas.iter().filter(|replica| replica.generation == generation);
+        let recorded = self
+            .record_generation(&primary, generation, current.map(|replica| replica.storage.clone()).collect())
+            .await;
+        recorded.is_empty() || recorded.contains(&true)
+    }
+
+    /// Tells these storages that they have a generation. Returns for each with a fence whether it has recorded that.
+    pub(super) async fn record_generation(
+        &self,
+        primary: &Primary,
+        generation: Generation,
+        storages: BTreeSet<Storage>,
+    ) -> Vec<bool> {
+        let (shared, Some((repository, epoch))) = (&self.inner.shared, primary.repository.zip(primary.epoch)) else {
+            return vec![false];
+        };
         let nodes: Vec<NodeId> =
-            current.map(|replica| NodeId::new(facts.virtual_storage.clone(), replica.storage.clone())).collect();
+            storages.into_iter().map(|storage| NodeId::new(primary.virtual_storage.clone(), storage)).collect();
         let fenced = nodes.iter().filter(|node| shared.epoch_logs.of(node).is_some());
         let connections: Vec<C> = fenced.filter_map(|node| Some(self.node(node)?.connection())).collect();
         let recording = connections
             .iter()
-            .map(|connection| timeout(RECORDING, self.inner.transport.record_write(connection, &primary, generation)));
-        let recorded =
-            connections.is_empty() || join_all(recording).await.into_iter().any(|recorded| recorded.unwrap_or(false));
-        if recorded {
+            .map(|connection| timeout(RECORDING, self.inner.transport.record_write(connection, primary, generation)));
+        let recorded: Vec<bool> =
+            join_all(recording).await.into_iter().map(|recorded| recorded.unwrap_or(false)).collect();
+        if recorded.is_empty() || recorded.contains(&true) {
             shared.writes.send_modify(|all| {
                 for node in nodes {
                     let writes = all.entry(node).or_default();
-                    writes.record(facts.repository, generation, fence.epoch);
+                    writes.record(repository, generation, epoch);
                     if writes.len() > RECORDS_MAX.0 {
                         writes.keep_latest(RECORDS_MAX.0.saturating_sub(RECORDS_MAX.1));
                     }

@@ -1,11 +1,11 @@
 //! All repositories: an index in memory, so that only changed ones are read again, and many new ones at once.
 
-use super::{Supervisor, repositories::random};
+use super::{Supervisor, reload::on_another_thread};
 use crate::{
     config::Config,
     error::Error,
     rules::{
-        election::{ElectionFacts, assignment},
+        election::ElectionFacts,
         health::Verdict,
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
         inspection::{Placement, RepositoryGroup, RepositoryIndex, RepositoryState, StateCount},
@@ -17,6 +17,7 @@ use crate::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -37,7 +38,7 @@ type Blocked = BTreeSet<(RepositoryId, Storage)>;
 pub(super) struct Catalog {
     index: watch::Sender<RepositoryIndex>,
     /// Up to where the index has all changes, and what it has of the sidecars' reports; `None`: it was never complete.
-    position: Mutex<Option<(FeedPosition, Blocked)>>,
+    position: Arc<Mutex<Option<(FeedPosition, Blocked)>>>,
 }
 
 impl Catalog {
@@ -141,6 +142,24 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
         let refreshed = self.inner.catalog.refresh(store, self.inner.sidecars.blocked());
         Ok(timeout(limit, refreshed).await.map_err(|_| Error::Timeout(limit))??)
+    }
+
+    /// Goes over the current index on another thread. Meanwhile a refresh waits, without blocking its own thread.
+    pub(super) async fn with_index<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&RepositoryIndex) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        if !self.refresh_catalog().await? {
+            let index = self.within(read_all(self.inspection()?)).await?;
+            return on_another_thread(move || work(&index)).await;
+        }
+        let catalog = &self.inner.catalog;
+        let (position, index) = (Arc::clone(&catalog.position).lock_owned().await, catalog.index.subscribe());
+        on_another_thread(move || {
+            let _position = position;
+            work(&index.borrow())
+        })
+        .await
     }
 
     /// The state of a repository that was just read.
@@ -259,18 +278,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         let store = self.inner.store.operation_store();
         let store = store.ok_or(Error::Unsupported("this store has no `operation_store`"))?;
-        let configured = self.configured(virtual_storage);
-        let (zones, down) = (self.labels().zones_of(virtual_storage), self.down(virtual_storage));
-        for one in &mut new {
-            if cluster.default_replication_factor > 0 && one.assignments.is_empty() {
-                let existing = one.replicas.iter().filter(|storage| configured.contains(*storage)).cloned().collect();
-                let factor = cluster.default_replication_factor;
-                let known = (&BTreeMap::new(), &zones, &down);
-                let assigned =
-                    assignment::choose(factor, &configured, &existing, one.primary.as_ref(), known, random())?;
-                one.assignments = assigned.into_iter().collect();
-            }
-        }
+        self.ensure_erased(virtual_storage, &new.iter().map(|one| one.relative_path.clone()).collect::<Vec<_>>())
+            .await?;
+        self.assign_new(cluster, &mut new)?;
         let add = async || -> Result<Outcome<Vec<AddedRepository>>, StoreError> {
             match store.repositories_add(virtual_storage, &new).await? {
                 Some(outcome) => Ok(outcome),

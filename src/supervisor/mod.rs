@@ -20,11 +20,13 @@ mod moves;
 mod new_replicas;
 mod node_list;
 mod open;
+mod placement;
 mod reload;
 mod removal;
 mod replication;
 mod repositories;
 mod retry;
+mod settings;
 mod sidecars;
 mod stop;
 mod streams;
@@ -43,14 +45,13 @@ pub use moves::MovedPrimaries;
 #[cfg(feature = "grpc")]
 pub use open::check_start;
 pub use open::open_store;
+pub use placement::{MoveProgress, MoveState, NodeUsage, PlacementError, PlacementReport, with_stored_nodes};
 pub use wiring::Ports;
 pub use write_quorum::WriteTargets;
 
 use crate::{
-    actors::{
-        BulkFailoverProgress, Guardian, NodeHandle, PrimaryCache, Relay, ReplicaCache, SharedState, works_in_rounds,
-    },
-    config::{Config, ConfigError, Problem},
+    actors::{BulkFailoverProgress, Guardian, NodeHandle, PrimaryCache, Relay, ReplicaCache, SharedState},
+    config::{Config, ConfigError},
     error::Error,
     manager::ConsistentStorages,
     messages::{
@@ -63,15 +64,15 @@ use crate::{
         election::Primary,
         health::{Verdict, consensus::Consensus, recusal::RecusalReason, voter::RegistrationProblem},
         ids::{ClusterId, EpochLogId, NodeId, SupervisorName, Voter},
-        settings::Settings,
     },
-    store::{HealthStore, Store, StoredSettings},
+    store::Store,
     telemetry::{self, Meter, MeteredStore},
     transport::Transport,
 };
 use actix::prelude::*;
 use lookups::Gate;
 use node_list::NodeList;
+use settings::{heartbeat_problem, load_or_seed_settings};
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::AtomicBool},
@@ -137,6 +138,9 @@ struct Inner<C> {
     write_groups: write_groups::WriteGroups,
     write_quorums: write_quorum::WriteQuorums,
     sidecars: Arc<sidecars::Streams>,
+    placement: placement::Placement,
+    /// That of the actors. The connections to a node end with the runtime that opens them.
+    runtime: tokio::runtime::Handle,
 }
 
 impl<C> Drop for Inner<C> {
@@ -206,7 +210,7 @@ impl Supervisor {
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Starts a supervisor with your own store and transport. See `start`.
     ///
-    /// The store stays open: call its [`close`](HealthStore::close) after [`Supervisor::stop`].
+    /// The store stays open: call its [`close`](crate::store::HealthStore::close) after [`Supervisor::stop`].
     pub async fn assemble<T: Transport<Connection = C>>(config: Config, ports: Ports<T>) -> Result<Self, Error> {
         Self::launch(config, ports, std::future::pending()).await
     }
@@ -225,7 +229,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if let Some(problem) = heartbeat_problem(config.heartbeat, &stored.settings) {
             return Err(ConfigError { problems: vec![problem] }.into());
         }
-        let supervisor = Self::around(Arc::new(wiring::start_actors(config.clone(), ports, stored)?));
+        let read = || async { Ok(Self::stored_placement(ports.store.as_ref()).await?) };
+        let records = retry::retry_while_unavailable(config.start_timeout, "answer", read).await?;
+        let supervisor = Self::around(Arc::new(wiring::start_actors(config, &records.nodes, ports, stored)?));
+        let config = supervisor.config();
+        supervisor.follow_placement(records);
         supervisor.keep_control_streams();
         let ready = tokio::select! {
             biased;
@@ -332,7 +340,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         self.inner.shared.epoch_logs.for_calls(&node, primary.epoch?)
     }
 
-    /// The current configuration: that of the start, or of the last reload.
+    /// The current configuration: that of the start or of the last reload, with the nodes that operators have added and removed.
     #[must_use]
     pub fn config(&self) -> Arc<Config> {
         Arc::clone(&self.inner.config.borrow())
@@ -401,30 +409,6 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         &self.inner.meter
     }
 
-    /// The cluster's current settings.
-    #[must_use]
-    pub fn settings(&self) -> Settings {
-        self.inner.shared.settings.borrow().settings.clone()
-    }
-
-    /// Changes the settings of the whole cluster. Running supervisors take them over with their next heartbeat. The
-    /// profile cannot be changed while supervisors run. Errors: [`Error::Config`], [`Error::StoreUnavailable`].
-    pub async fn settings_update(&self, wanted: &Settings) -> Result<StoredSettings, Error> {
-        let mut problems: Vec<Problem> =
-            wanted.problems().into_iter().map(|what| Problem::new("settings", what)).collect();
-        let current = self.settings().profile;
-        if wanted.profile != current {
-            let what =
-                format!("{:?} is not allowed: the profile of a running cluster stays {:?}", wanted.profile, current);
-            problems.push(Problem::new("settings.profile", what));
-        }
-        problems.extend(heartbeat_problem(self.inner.config.borrow().heartbeat, wanted));
-        if !problems.is_empty() {
-            return Err(ConfigError { problems }.into());
-        }
-        self.within(self.inner.store.settings_update(wanted)).await
-    }
-
     /// Sends a heartbeat now (in profile `praefect`: starts a round), independent of the interval.
     pub fn tick(&self) {
         self.inner.tick.try_send(Tick);
@@ -437,40 +421,6 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             .ok()
             .and_then(Result::ok)
             .unwrap_or_default()
-    }
-}
-
-/// Reads the cluster's settings. Stores those of the configuration if there are none.
-async fn load_or_seed_settings<S: HealthStore + ?Sized>(config: &Config, store: &S) -> Result<StoredSettings, Error> {
-    let seeded = || async { Ok(store.settings_seed(&config.settings).await?) };
-    let stored = retry::retry_while_unavailable(config.start_timeout, "answer", seeded).await?;
-    report_differences(&config.settings, &stored.settings);
-    Ok(stored)
-}
-
-/// The problem of a heartbeat so rare that this supervisor would count as dead. Profile `praefect` has another rule.
-fn heartbeat_problem(heartbeat: Duration, settings: &Settings) -> Option<Problem> {
-    let is_too_slow = heartbeat.saturating_mul(3) >= settings.voter_ttl && !works_in_rounds(settings.profile);
-    is_too_slow.then(|| {
-        let what = format!("{heartbeat:?} × 3 must be below the cluster's voter_ttl = {:?}", settings.voter_ttl);
-        Problem::new("heartbeat", what)
-    })
-}
-
-/// Logs which of the cluster's settings differ from the configuration. The cluster's take precedence.
-fn report_differences(ours: &Settings, stored: &Settings) {
-    let (Ok(ours), Ok(stored)) = (serde_json::to_value(ours), serde_json::to_value(stored)) else { return };
-    let (Some(ours), Some(stored)) = (ours.as_object(), stored.as_object()) else { return };
-    let problems: Vec<Problem> = ours
-        .iter()
-        .filter(|(key, value)| stored.get(*key) != Some(value))
-        .map(|(key, value)| {
-            let holds = stored.get(key).map(ToString::to_string).unwrap_or_default();
-            Problem::new(key.clone(), format!("configured {value}, stored {holds}"))
-        })
-        .collect();
-    if !problems.is_empty() {
-        telemetry::settings_differ(&ConfigError { problems });
     }
 }
 

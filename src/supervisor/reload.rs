@@ -23,6 +23,7 @@ use crate::{
     config::{Config, ConfigError, NodeConfig, Problem},
     error::Error,
     rules::ids::NodeId,
+    store::placement::StoredNode,
     support::blocking,
     telemetry,
 };
@@ -38,6 +39,9 @@ pub(super) struct Reloadable<C> {
     /// The nodes known to the elector.
     pub(super) names: watch::Sender<NodeNames>,
     pub(super) health_actors: HealthActors,
+    /// The configuration as it was given, and what the database adds to it.
+    pub(super) file: Arc<Config>,
+    pub(super) stored_nodes: BTreeMap<NodeId, StoredNode>,
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
@@ -52,9 +56,20 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         // All of it goes on if the caller stops waiting.
         let reloading = async move {
             let (config, warnings) = checked(config).await?;
-            inner.reload(config, warnings).await
+            inner.reload(Some(config), None, warnings).await
         };
         tokio::spawn(reloading).await.map_err(|_| Error::Stopped)?
+    }
+
+    /// The configuration of the start or of the last reload, without the nodes that operators have added and removed.
+    pub async fn file_config(&self) -> Arc<Config> {
+        Arc::clone(&self.inner.reloadable.lock().await.file)
+    }
+
+    pub(super) async fn use_stored_nodes(&self, nodes: BTreeMap<NodeId, StoredNode>) -> Result<(), Error> {
+        let inner = Arc::clone(&self.inner);
+        let reloading = async move { inner.reload(None, Some(nodes), Vec::new()).await };
+        self.inner.runtime.spawn(reloading).await.map_err(|_| Error::Stopped)?
     }
 }
 
@@ -83,14 +98,25 @@ fn changed_nodes(old: &Config, new: &Config) -> Vec<(NodeId, NodeConfig)> {
 }
 
 impl<C: Clone + Send + Sync + 'static> Inner<C> {
-    async fn reload(&self, config: Config, warnings: Vec<Problem>) -> Result<(), Error> {
+    /// What is `None` stays.
+    async fn reload(
+        &self,
+        file: Option<Config>,
+        stored_nodes: Option<BTreeMap<NodeId, StoredNode>>,
+        warnings: Vec<Problem>,
+    ) -> Result<(), Error> {
         let mut parts = self.reloadable.lock().await;
         if let Some(end) = *self.shared.ended.borrow() {
             return Err(super::ended_error(end));
         }
         let current = Arc::clone(&self.config.borrow());
-        let compare = move || (current.not_live(&config), changed_nodes(&current, &config), config);
-        let (mut problems, changed, config) = on_another_thread(compare).await?;
+        let file = file.map_or_else(|| Arc::clone(&parts.file), Arc::new);
+        let stored_nodes = stored_nodes.unwrap_or_else(|| parts.stored_nodes.clone());
+        let compare = move || {
+            let config = file.with_nodes(&stored_nodes);
+            (current.not_live(&config), changed_nodes(&current, &config), config, (file, stored_nodes))
+        };
+        let (mut problems, changed, config, sources) = on_another_thread(compare).await?;
         problems.extend(heartbeat_problem(config.heartbeat, &self.shared.settings.borrow().settings));
         let changed = changed.iter().map(|(node, config)| (node.clone(), config));
         let opened = match nodes::open(self.transport.as_ref(), changed) {
@@ -104,6 +130,7 @@ impl<C: Clone + Send + Sync + 'static> Inner<C> {
             return Err(ConfigError { problems }.into());
         }
         telemetry::config_warnings(warnings);
+        (parts.file, parts.stored_nodes) = sources;
         self.apply(&mut parts, config, opened).await
     }
 

@@ -3,7 +3,7 @@
 use super::Supervisor;
 use crate::{
     error::Error,
-    replication::{NoNodeProtocol, Removal, RemovalError},
+    replication::{NoNodeProtocol, Removal, RemovalError, TransferError},
     rules::{
         election::{ElectionFacts, Primary, Target, assignment},
         epoch::Generation,
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 /// Maximum time for a node to remove the data of one replica.
 const REMOVAL_MAX: Duration = Duration::from_secs(600);
 /// How long writes may still be sent to a storage that is no longer assigned. Routers read assignments again after ten seconds.
-const WRITES_STOP: Duration = Duration::from_secs(12);
+pub(super) const WRITES_STOP: Duration = Duration::from_secs(12);
 /// The generation of a replica whose data may be gone. It is neither elected nor read from.
 pub(super) const LOST: Generation = Generation(-1);
 
@@ -108,24 +108,40 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Has a node remove its data of a repository. Only refusals mean that it did nothing.
     async fn remove_data(&self, target: &Target, storage: &Storage, primary: Primary) -> Result<(), RemovalError> {
-        let node = self.node(&NodeId::new(primary.virtual_storage.clone(), storage.clone()));
-        let node = node.ok_or_else(|| RemovalRefusal::NotConfigured(storage.clone()))?;
-        let transfer = self.inner.replications.transfer();
-        let transfer = transfer.ok_or_else(|| RemovalRefusal::NoReplication(storage.clone()))?;
+        let node = NodeId::new(primary.virtual_storage.clone(), storage.clone());
+        self.node(&node).ok_or_else(|| RemovalRefusal::NotConfigured(storage.clone()))?;
+        self.inner.replications.transfer().ok_or_else(|| RemovalRefusal::NoReplication(storage.clone()))?;
         let known = self.within(self.inner.store.up_to_date(target)).await?;
-        let replica_path = known.and_then(|known| known.replica_path);
-        let removal = async {
-            if !self.is_sidecar(node.node()) {
-                return transfer.remove(Removal { primary, replica_path, node }).await;
-            }
-            let facts = self.repository(target).await?.facts;
-            Ok(self.command(&facts, storage, Command::Remove(Claim::of(&facts).ok_or(Error::NoPrimary)?)).await?)
-        };
-        let removed = timeout(REMOVAL_MAX, removal).await;
+        let claim = primary.repository.zip(primary.epoch).map(|(repository, epoch)| Claim {
+            repository,
+            epoch,
+            primary: Some(primary.storage.clone()),
+        });
+        let removed =
+            timeout(REMOVAL_MAX, self.remove_on(&node, primary, claim, known.and_then(|known| known.replica_path)))
+                .await;
         match removed.unwrap_or_else(|_| Err(format!("no answer within {REMOVAL_MAX:?}").into())) {
             Ok(()) => Ok(()),
             Err(error) if error.is::<NoNodeProtocol>() => Err(RemovalRefusal::NoNodeProtocol(storage.clone()).into()),
             Err(source) => Err(RemovalError::NodeFailed { storage: storage.clone(), source }),
         }
+    }
+
+    /// Calls a node to delete its data. A sidecar gets `claim`, and any other node `primary`.
+    pub(super) async fn remove_on(
+        &self,
+        id: &NodeId,
+        primary: Primary,
+        claim: Option<Claim>,
+        replica_path: Option<String>,
+    ) -> Result<(), TransferError> {
+        if self.is_sidecar(id) {
+            return Ok(self
+                .command_at(id, primary.relative_path.as_str(), Command::Remove(claim.ok_or(Error::NoPrimary)?))
+                .await?);
+        }
+        let node = self.node(id).ok_or_else(|| Error::NodeNotFound(id.clone()))?;
+        let transfer = self.inner.replications.transfer().ok_or("this supervisor runs no replication")?;
+        transfer.remove(Removal { primary, replica_path, node }).await
     }
 }

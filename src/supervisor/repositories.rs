@@ -5,7 +5,7 @@
 use super::Supervisor;
 use crate::{
     actors::NodeHandle,
-    config::ElectionStrategy,
+    config::{ElectionStrategy, VirtualStorageConfig},
     error::Error,
     rules::{
         backoff::Backoff,
@@ -48,19 +48,69 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if new.primary.is_some() {
             self.ensure_database_current()?;
         }
-        let factor = cluster.default_replication_factor;
+        self.ensure_erased(&new.virtual_storage, std::slice::from_ref(&new.relative_path)).await?;
         let mut new = new.clone();
-        if factor > 0 && new.assignments.is_empty() {
-            let configured: BTreeSet<Storage> = cluster.nodes.iter().map(|node| node.storage.clone()).collect();
-            let existing = new.replicas.iter().filter(|storage| configured.contains(*storage)).cloned().collect();
-            let (zones, down) = (self.labels().zones_of(&new.virtual_storage), self.down(&new.virtual_storage));
-            let known = (&BTreeMap::new(), &zones, &down);
-            let assigned = assignment::choose(factor, &configured, &existing, new.primary.as_ref(), known, random())?;
-            new.assignments = assigned.into_iter().collect();
-        }
+        self.assign_new(cluster, std::slice::from_mut(&mut new))?;
         let created = self.change(|| self.inner.store.repository_create(&new)).await?;
         self.queue_missing_replicas(&new.virtual_storage, vec![(created.repository, &new)]).await;
         Ok(created)
+    }
+
+    /// Describes a repository that has no data yet, for [`Supervisor::repository_create`]: it has a replica exactly where it is assigned.
+    /// Errors: [`Error::VirtualStorageNotFound`].
+    pub fn empty_repository(&self, of: &VirtualStorage, path: RelativePath) -> Result<NewRepository, Error> {
+        let (config, mut new) = (self.config(), NewRepository::new(of.clone(), path, Vec::new()));
+        let cluster = config.virtual_storages.iter().find(|cluster| cluster.name == *of);
+        let cluster = cluster.ok_or_else(|| Error::VirtualStorageNotFound(of.clone()))?;
+        self.assign_new(cluster, std::slice::from_mut(&mut new))?;
+        new.replicas =
+            assignment::hosts(&self.configured(of), &new.assignments.iter().cloned().collect()).into_iter().collect();
+        Ok(new)
+    }
+
+    /// Gives new repositories without assignments those of the default replication factor. Without one they need assignments only to
+    /// stay off nodes that leave.
+    pub(super) fn assign_new(&self, cluster: &VirtualStorageConfig, all: &mut [NewRepository]) -> Result<(), Error> {
+        let (of, factor) = (&cluster.name, cluster.default_replication_factor);
+        let (staying, zones, shunned) = (self.staying(of, factor), self.labels().zones_of(of), self.shunned(of));
+        for new in all.iter_mut().filter(|new| new.assignments.is_empty()) {
+            if factor > 0 {
+                let existing = new.replicas.iter().filter(|storage| staying.contains(*storage)).cloned().collect();
+                let known = (&BTreeMap::new(), &zones, &shunned);
+                new.assignments.extend(assignment::choose(
+                    factor,
+                    &staying,
+                    &existing,
+                    new.primary.as_ref(),
+                    known,
+                    random(),
+                )?);
+            } else if staying.len() < cluster.nodes.len() {
+                new.assignments.extend(staying.iter().cloned());
+            }
+        }
+        Ok(())
+    }
+
+    /// The configured storages without those that leave or are full, as long as `factor` remain.
+    fn staying(&self, of: &VirtualStorage, factor: u32) -> BTreeSet<Storage> {
+        let (mut storages, leaving) = (self.configured(of), self.leaving());
+        let node = |storage: &Storage| NodeId::new(of.clone(), storage.clone());
+        let leaves = |storage: &Storage| leaving.contains(&node(storage));
+        let is_full = |storage: &Storage| factor > 0 && self.is_full(&node(storage));
+        for is_unfit in [&leaves as &dyn Fn(&Storage) -> bool, &is_full] {
+            let fit: BTreeSet<Storage> = storages.iter().filter(|storage| !is_unfit(storage)).cloned().collect();
+            if fit.len() >= factor.max(1) as usize {
+                storages = fit;
+            }
+        }
+        storages
+    }
+
+    /// The storages that get a new replica only if no equal one is left: those that are down or leave.
+    fn shunned(&self, of: &VirtualStorage) -> BTreeSet<Storage> {
+        let leaving = self.leaving().into_iter().filter(|node| node.virtual_storage == *of);
+        leaving.map(|node| node.storage).chain(self.down(of)).collect()
     }
 
     /// The data on which an election of this repository would be based. Errors: [`Error::RepositoryNotFound`],
@@ -103,6 +153,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 "a service behind sidecars finds its data by the path, so it cannot be renamed",
             ));
         }
+        let of = self.repository(&Target::Id(repository)).await?.facts.virtual_storage;
+        self.ensure_erased(&of, std::slice::from_ref(to)).await?;
         self.invalidating(repository, || self.inner.store.repository_rename(repository, fence, to)).await
     }
 
@@ -176,8 +228,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Ok(assignment::hosts(&self.configured(&facts.virtual_storage), &assigned))
     }
 
-    /// Sets how many storages should have a replica, and returns them. The primary is always among them, and
-    /// storages with newer data are preferred. Assignments to storages that are not configured stay, and do not count. Errors:
+    /// Sets how many storages should have a replica, and returns them. The primary is always among them; storages with newer data stay, and
+    /// new replicas are spread over zones. Assignments to storages that are not configured stay, and do not count. Errors:
     /// [`Error::VirtualStorageNotFound`], [`Error::RepositoryNotFound`], [`Error::ReplicationFactor`], [`Error::Contended`]; nothing
     /// was changed then.
     pub async fn replication_factor_set(&self, target: &Target, factor: u32) -> Result<BTreeSet<Storage>, Error> {
@@ -199,9 +251,15 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             let assigned = facts.assignments.iter().filter(stays).cloned().collect();
             let planned = {
                 let data = facts.replicas.iter().map(|replica| (replica.storage.clone(), replica.generation)).collect();
-                let known = (&data, &BTreeMap::new(), &self.down(&facts.virtual_storage));
+                let known =
+                    (&data, &self.labels().zones_of(&facts.virtual_storage), &self.shunned(&facts.virtual_storage));
                 assignment::choose(factor, &configured, &assigned, facts.primary.as_ref(), known, random())?
             };
+            for storage in
+                planned.iter().filter(|storage| !facts.assignments.is_empty() && !facts.assignments.contains(storage))
+            {
+                self.reclaim(facts.repository, storage).await?;
+            }
             let version = self.make_learners(&facts, &planned).await?;
             match self.assignments_replace(facts.repository, version, &planned).await {
                 Err(Error::Refused(Refused::FactsMoved)) => {}

@@ -11,6 +11,7 @@ use super::{
     },
     lookups::{Gate, WAITING_MAX},
     node_list::NodeList,
+    placement::Placement,
     reload::Reloadable,
     replication::Replications,
     write_groups::WriteGroups,
@@ -28,7 +29,7 @@ use crate::{
         health::voter::SettingsInForce,
         ids::{NodeId, SupervisorName},
     },
-    store::{Store, StoredSettings},
+    store::{Store, StoredSettings, placement::StoredNode},
     telemetry::Meter,
     transport::Transport,
 };
@@ -66,10 +67,12 @@ impl<T> Ports<T> {
 
 /// Starts all actors. Starts nothing if an address or the name is invalid.
 pub(super) fn start_actors<T: Transport>(
-    config: Config,
+    file: Config,
+    stored_nodes: &BTreeMap<NodeId, StoredNode>,
     ports: Ports<T>,
     stored: StoredSettings,
 ) -> Result<Inner<T::Connection>, Error> {
+    let (config, file, stored_nodes) = (file.with_nodes(stored_nodes), Arc::new(file), stored_nodes.clone());
     let opened = nodes::open(&ports.transport, config.nodes())?;
     let meter = ports.meter;
     let name = supervisor_name(&config)?;
@@ -151,7 +154,7 @@ pub(super) fn start_actors<T: Transport>(
         handover,
         shared,
         nodes: node_list,
-        reloadable: Mutex::new(Reloadable { nodes: running, names, health_actors }),
+        reloadable: Mutex::new(Reloadable { nodes: running, names, health_actors, file, stored_nodes }),
         config: watch::Sender::new(Arc::new(config)),
         guardian: Guardian::new(children).metered(meter.clone()).start(),
         gate: Gate::new(),
@@ -172,6 +175,8 @@ pub(super) fn start_actors<T: Transport>(
         write_groups: WriteGroups::default(),
         write_quorums: WriteQuorums::default(),
         sidecars: Arc::default(),
+        placement: Placement::default(),
+        runtime: tokio::runtime::Handle::current(),
     })
 }
 

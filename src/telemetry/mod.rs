@@ -13,6 +13,7 @@
 mod exposition;
 mod failover;
 pub mod metrics;
+mod placement;
 #[cfg(feature = "metrics")]
 pub mod prometheus;
 mod recorder;
@@ -20,6 +21,7 @@ mod replication;
 mod sidecar;
 mod store;
 
+pub(crate) use placement::{move_step_failed, moves_planned, placement_failed, stored_node_changed};
 pub(crate) use recorder::ProbeRecorder;
 pub use recorder::{Meter, Recorder};
 pub(crate) use replication::{CatchingUp, new_replicas_not_queued, replication_query_failed};

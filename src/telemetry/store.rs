@@ -17,7 +17,7 @@ use crate::{
         NewRepository, OperationStore, Outcome, Polled, PrimaryChange, Proposal, RecordedStorage, Registered,
         Registration, ReplicationStore, RepositoriesCount, RepositoryPage, RepositoryStore, ShardProposal,
         ShardSnapshot, ShardStore, StorageChange, Store, StoreOp, StoredSettings, Target, UpToDate, VoteBatch,
-        VotesWritten, WriteResult,
+        VotesWritten, WriteResult, placement::PlacementStore,
     },
 };
 use std::{
@@ -194,6 +194,9 @@ impl RepositoryStore for MeteredStore {
         RepositoriesPage: repositories_page(
             virtual_storage: &'a VirtualStorage, after: Option<RepositoryId>, limit: u32
         ) -> Option<RepositoryPage>;
+    }
+    fn placement_store(&self) -> Option<&dyn PlacementStore> {
+        self.inner.placement_store()
     }
     fn replication_store(&self) -> Option<&dyn ReplicationStore> {
         self.inner.replication_store()

@@ -24,6 +24,7 @@ mod name_resolution;
 mod nodes;
 mod notifier;
 mod outages;
+mod placement;
 mod planned_changes;
 mod recusal;
 mod reload;

@@ -53,7 +53,8 @@ impl Transport for Sidecar {
         let respond = move |message| match message {
             ToSidecar::Heartbeat { .. } => {
                 let (problem, findings, totals, blocked) = Default::default();
-                let report = Report { log: LOG.parse().unwrap(), problem, findings, totals, blocked };
+                let report =
+                    Report { log: LOG.parse().unwrap(), problem, findings, totals, blocked, usage: Default::default() };
                 vec![FromSidecar::Report(report), FromSidecar::Request("r".to_owned(), request.clone())]
             }
             ToSidecar::Order(_, Order::Reply(_, reply)) => {

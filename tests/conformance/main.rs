@@ -5,6 +5,7 @@
 //! is shrunk, printed and stored under `regressions/`, and is run first from then on.
 
 mod optional;
+mod placement;
 mod postgres;
 mod sqlite;
 mod stored;

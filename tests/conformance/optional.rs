@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const ID: RepositoryId = RepositoryId(1);
 
 /// Runs a test on each store, with the repository `a`.
-fn on_each_store(test: impl AsyncFn(&dyn Store)) {
+pub(crate) fn on_each_store(test: impl AsyncFn(&dyn Store)) {
     runtime().block_on(async {
         let (folder, url) = (tempfile::tempdir().unwrap(), support::cluster().database(true).await);
         let memory: Arc<dyn Store> = Arc::new(MemoryStore::default());

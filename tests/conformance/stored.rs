@@ -163,16 +163,16 @@ fn dump(url: &str, to: &Path) {
 }
 
 /// Reads copies of a release's data, first SQLite, then PostgreSQL.
-async fn found(release: &Path) -> [String; 2] {
+async fn found<T>(release: &Path, read: impl AsyncFn(&dyn Store, &FileEpochStore) -> T) -> [T; 2] {
     let folder = tempfile::tempdir().unwrap();
     // The subdirectories have the files of the node libraries.
     for file in fs::read_dir(release).unwrap().map(|file| file.unwrap()).filter(|file| file.path().is_file()) {
         fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
     }
     let log = FileEpochStore::open(folder.path().join("g1.epochs")).unwrap();
-    let on_sqlite = lives_on(&*sqlite::open(&folder.path().join("quorate.db")).await, &log).await;
+    let on_sqlite = read(&*sqlite::open(&folder.path().join("quorate.db")).await, &log).await;
     let url = support::restored(&release.join("quorate.sql")).await;
-    [on_sqlite, lives_on(&*postgres::open(&url).await, &log).await]
+    [on_sqlite, read(&*postgres::open(&url).await, &log).await]
 }
 
 const EXPECTED: [&str; 2] = ["expected-sqlite.txt", "expected-postgres.txt"];
@@ -184,12 +184,22 @@ fn data_of_every_release_opens_and_accepts_writes() {
         releases.sort();
         assert!(!releases.is_empty());
         for release in releases {
-            for (found, expected) in found(&release).await.into_iter().zip(EXPECTED) {
+            for (found, expected) in found(&release, lives_on).await.into_iter().zip(EXPECTED) {
                 let expected = fs::read_to_string(release.join(expected)).unwrap();
                 assert_eq!(found, expected, "{}", release.display());
             }
         }
     });
+}
+
+#[test]
+fn an_upgrade_alone_moves_and_deletes_nothing() {
+    let read =
+        async |store: &dyn Store, _: &FileEpochStore| store.placement_store().unwrap().placement().await.unwrap();
+    for records in runtime().block_on(found(&Path::new(FOLDER).join("1211aaa7"), read)) {
+        assert!(!records.settings.rebuild && !records.settings.rebalance, "{records:?}");
+        assert!(records.moves.is_empty() && records.deletions.is_empty(), "{records:?}");
+    }
 }
 
 #[test]
@@ -210,7 +220,7 @@ fn data_of_this_version_can_be_saved_for_later_versions() {
         live(&*postgres::open(&url).await, &other).await;
         dump(&url, &folder.join("quorate.sql"));
         fs::remove_file(folder.join("g1.epochs.lock")).unwrap_or_default();
-        let reported = found(&folder).await;
+        let reported = found(&folder, lives_on).await;
         for (reported, name) in reported.into_iter().zip(EXPECTED) {
             assert!(reported.contains("write true") && reported.ends_with("create true\n"), "{reported}");
             assert!(

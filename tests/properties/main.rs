@@ -11,6 +11,7 @@ mod error_tracker;
 mod follow;
 mod histories;
 mod penalty;
+mod placement;
 mod planted;
 mod round_trips;
 mod scene;

@@ -35,6 +35,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("manager", &["rules", "error", "actors", "messages", "store"]),
     ("replication", &["rules", "actors", "error"]),
+    ("placement", &["store", "supervisor"]),
     ("supervisor", &[""]),
     ("renamed", &[""]),
     (

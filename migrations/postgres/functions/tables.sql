@@ -21,3 +21,8 @@ COMMENT ON TABLE later_migrations IS 'Migrations that are hidden from supervisor
 COMMENT ON SEQUENCE primary_epochs IS 'The lower part of epochs.';
 COMMENT ON SEQUENCE incarnations IS 'Numbers of registrations of supervisors.';
 COMMENT ON TABLE write_demands IS 'The write quorums that reports assume: those of routers, and the setting for a cluster without any.';
+COMMENT ON TABLE stored_nodes IS 'Nodes that operators have added, decommissioned or removed without a configuration file.';
+COMMENT ON TABLE placement_settings IS 'The settings of placement that differ from their defaults.';
+COMMENT ON TABLE mover IS 'The lease of the supervisor that carries out moves. At most one row.';
+COMMENT ON TABLE moves IS 'Moves of replicas that wait or run.';
+COMMENT ON TABLE deletions IS 'Data that nodes are to delete. A finished row stays for a day, to fence late calls.';

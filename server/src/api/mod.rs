@@ -8,6 +8,7 @@ mod feed;
 mod history;
 mod import;
 mod lists;
+mod moves;
 mod openapi;
 mod operations;
 mod overview;
@@ -135,6 +136,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
             .service(at("/nodes/{storage}", get().to(overview::node::<C>)))
             .service(at("/supervisors", get().to(overview::supervisors::<C>)))
             .service(at("/what-if", get().to(overview::what_if::<C>)))
+            .service(at("/moves", get().to(moves::moves::<C>)))
             .service(at("/history", get().to(history::history::<C>)))
             .service(
                 web::resource("/repositories")

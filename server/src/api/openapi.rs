@@ -51,6 +51,8 @@ use utoipa::OpenApi;
         model::ManualCopy,
         model::RecordedCopy,
         model::ReplicaRemoval,
+        model::Placement,
+        model::PlacementRequest,
         model::Resync,
         model::Verification,
         model::FullFailure,
@@ -227,5 +229,7 @@ const ROUTES: &[Route] = &[
     Route { method: "post", path: "/api/v1/resyncs", operation: "resyncReplica", does: "Has a sidecar replace its replica by a snapshot. Planned, carried out and retried like an operation. Needs the role `operator`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("Resync"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "post", path: "/api/v1/verifications", operation: "verify", does: "Has sidecars compare their replicas, and replace those that differ. `next` is set if there was a problem. Planned, carried out and retried like an operation. Needs the role `operator`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("Verification"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "post", path: "/api/v1/zones", operation: "changeZone", does: "Says in which zone a node is, or drains all nodes of a zone. Planned, carried out and retried like an operation. Needs the role `operator`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("ZoneRequest"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
+    Route { method: "post", path: "/api/v1/placement", operation: "changePlacement", does: "Adds, decommissions or removes a node, moves replicas, or erases a repository. Planned, carried out and retried like an operation; the moves follow. Needs the role `operator`, or `admin`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("PlacementRequest"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
+    Route { method: "get", path: "/api/v1/moves", operation: "getMoves", does: "What each node holds, which replicas move, and what is stuck", parameters: &[], body: None, answer: one("PlacementAnswer", "Placement"), errors: DATABASE },
     Route { method: "get", path: "/api/v1/events", operation: "streamEvents", does: "Server-sent events of type `overview`: the current state, then a new one at least every second", parameters: &[], body: None, answer: one("OverviewAnswer", "Overview"), errors: &[401, 429] },
 ];

@@ -8,7 +8,7 @@ use super::{
 };
 use hyper::body::Bytes;
 use quorate_server::{
-    model::{Answer, FullStatus, ZoneOperation, ZoneRequest},
+    model::{Answer, FullStatus, PlacementOperation, PlacementRequest, ZoneOperation, ZoneRequest},
     operations::{Operation, OperationReport, OperationRequest, OperationState},
 };
 use serde::Serialize;
@@ -54,6 +54,11 @@ impl How {
         self.change("operations", &OperationRequest { operation, reason, expect, dry_run: true })
     }
 
+    pub(crate) fn placement(self, operation: PlacementOperation) -> Change {
+        let request = PlacementRequest::new(operation, self.reason.clone(), self.expect.clone());
+        self.change("placement", &request)
+    }
+
     pub(crate) fn zone(self, operation: ZoneOperation) -> Change {
         let reason = self.reason.clone();
         self.change("zones", &ZoneRequest { operation, reason, dry_run: true })
@@ -73,6 +78,10 @@ impl Change {
     /// Exits with 1 if the report names a next command.
     pub(crate) fn failing_if_unfinished(self) -> Self {
         Self { fails_if_unfinished: true, ..self }
+    }
+
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.how.dry_run
     }
 
     /// Other columns for `-o tsv`.

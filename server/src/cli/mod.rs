@@ -7,6 +7,7 @@ mod exit;
 pub(crate) mod pages;
 pub(crate) mod print;
 mod session;
+pub(crate) mod wait;
 
 pub(crate) use arguments::{Endangered, Node, Nodes, Repository, Watch};
 pub(crate) use change::How;

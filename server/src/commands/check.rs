@@ -7,7 +7,9 @@ use crate::cli::{
 };
 use crate::daemon::load_checked;
 use quorate_server::{
-    model::{Answer, AvailabilityCounts, Completeness, FullOverview, Level, Status, SupervisorState, Verdict},
+    model::{
+        Answer, AvailabilityCounts, Completeness, FullOverview, Level, Placement, Status, SupervisorState, Verdict,
+    },
     words::count,
 };
 use serde::Serialize;
@@ -64,7 +66,7 @@ async fn check(client: &Client, printer: &Printer, config: Option<&Path>) -> Res
             return Err(trouble);
         }
     };
-    checks.extend(of_cluster(&state.data));
+    checks.extend(of_cluster(&state.data).into_iter().chain(state.data.placement.as_ref().map(placement)));
     let exit = if checks.iter().all(|check| check.ok) { Exit::Well } else { Exit::Wrong };
     let rows = rows(&checks);
     match printer.output {
@@ -148,6 +150,14 @@ fn redundancy(counts: Option<&AvailabilityCounts>) -> Finding {
 }
 
 /// Whether failed primaries are replaced. The status says why not.
+/// Advice is no failure: an upgrade must not turn a cluster's check red.
+fn placement(of: &Placement) -> Finding {
+    let advice = "dead nodes are not rebuilt. Recommended: `quorate settings rebuild=true`";
+    let detail =
+        of.stuck.first().map_or(if of.rebuild { "no move is stuck" } else { advice }, String::as_str).to_owned();
+    Finding { what: "placement", ok: of.stuck.is_empty(), unknown: false, detail }
+}
+
 fn failover(status: &Status) -> (bool, String) {
     let why = status.problems.iter().find(|problem| problem.text.starts_with("Automatic failover"));
     let off = || why.map_or_else(|| "off".to_owned(), |problem| problem.text.clone());

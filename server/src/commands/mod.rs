@@ -1,12 +1,15 @@
 //! The commands, one file each: its arguments, its request and its output. The lists below are in the order of `--help`.
 
 mod accept_dataloss;
+mod add_node;
 mod balance;
+mod cancel_moves;
 mod check;
 mod clear_penalty;
 mod completions;
 mod config_check;
 mod dataloss;
+mod decommission;
 mod dev;
 mod drain;
 mod events;
@@ -14,13 +17,16 @@ mod explain;
 mod history;
 mod man;
 mod migrate;
+mod moves;
 mod node;
 mod nodes;
 mod pause;
 mod primary;
 mod priority;
+mod rebalance;
 #[cfg(test)]
 mod released;
+mod remove_node;
 mod remove_supervisor;
 mod repair;
 mod replication_factor;
@@ -101,6 +107,7 @@ commands! {
     history => History,
     dataloss => Dataloss,
     what_if => WhatIf,
+    moves => Moves,
     check => Check,
     verify => Verify,
     events => Events,
@@ -114,6 +121,11 @@ commands! {
     priority => Priority,
     clear_penalty => ClearPenalty,
     zone => Zone,
+    add_node => AddNode,
+    decommission => Decommission,
+    remove_node => RemoveNode,
+    rebalance => Rebalance,
+    cancel_moves => CancelMoves,
     replication_factor => ReplicationFactor,
     accept_dataloss => AcceptDataloss,
     repair => Repair,
@@ -130,7 +142,7 @@ commands! {
 }
 
 group! {
-    /// Records of repositories. Only `resync` and `remove-replica` touch files
+    /// Records of repositories. Only `resync`, `move`, `remove-replica` and `remove --data` touch files
     Repo, RepoCommand:
     repo::add => Add,
     repo::rename => Rename,
@@ -139,6 +151,7 @@ group! {
     repo::outdated => Outdated,
     repo::copied => Copied,
     repo::resync => Resync,
+    repo::move_replica => Move,
     repo::remove_replica => RemoveReplica,
     repo::remove => Remove,
 }

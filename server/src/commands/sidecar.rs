@@ -1,7 +1,7 @@
 //! `quorate sidecar`
 
 use crate::{
-    cli::{Cli, Exit, Trouble},
+    cli::{Cli, Exit, Trouble, client::Client},
     sidecar::{self, Plan},
 };
 use quorate::{
@@ -9,6 +9,7 @@ use quorate::{
     rules::ids::Storage,
     transport::{NodeAddress, TlsIdentity},
 };
+use quorate_server::model::PlacementOperation;
 use quorate_sidecar::{CommandLines, Settings};
 use std::{
     ffi::OsString,
@@ -54,6 +55,8 @@ pub(super) struct Sidecar {
     authorization_file: Option<PathBuf>,
     #[command(flatten)]
     snapshots: SnapshotCommands,
+    #[command(flatten)]
+    join: Join,
     /// A method whose responses may differ between replicas, as /package.Service/Method
     #[arg(long, value_name = "METHOD", value_parser = method, help_heading = "Tuning")]
     volatile: Vec<String>,
@@ -89,6 +92,44 @@ pub(super) struct Sidecar {
     command: Vec<OsString>,
 }
 
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Joining")]
+struct Join {
+    /// Add this node to the cluster at --server, as `quorate add-node` does. --token-file needs the role `admin`
+    #[arg(long)]
+    join: bool,
+    /// The address under which others reach it. Default: that of --listen
+    #[arg(long, value_name = "ADDRESS", requires = "join")]
+    advertise: Option<NodeAddress>,
+    /// Its rack or site
+    #[arg(long, requires = "join")]
+    zone: Option<String>,
+    /// Its virtual storage, if there are several
+    #[arg(long, value_name = "NAME", requires = "join")]
+    virtual_storage: Option<String>,
+}
+
+impl Join {
+    /// `None` without `--join`.
+    fn operation(
+        self,
+        name: &Storage,
+        listen: SocketAddr,
+        has_tls: bool,
+    ) -> Result<Option<PlacementOperation>, Trouble> {
+        let Self { join: true, advertise, zone, virtual_storage } = self else { return Ok(None) };
+        if advertise.is_none() && (listen.ip().is_unspecified() || listen.port() == 0) {
+            return Err(Trouble::new(
+                Exit::Usage,
+                format!("--listen {listen} is no address for others: --join needs --advertise"),
+            ));
+        }
+        let address = advertise
+            .map_or_else(|| format!("{}://{listen}", if has_tls { "tls" } else { "tcp" }), |given| given.to_string());
+        Ok(Some(PlacementOperation::AddNode { node: name.to_string(), virtual_storage, address, zone }))
+    }
+}
+
 /// Each is split into words as by a shell, which is not involved.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Snapshots by commands, which find the repository in $QUORATE_PATH")]
@@ -105,24 +146,34 @@ pub(crate) struct SnapshotCommands {
     /// Writes anything that is equal exactly if the data is
     #[arg(long, value_name = "COMMAND", requires = "export", value_parser = command_line)]
     digest: Option<String>,
+    /// Writes a line for each repository: its bytes, a tab, and its path
+    #[arg(long, value_name = "COMMAND", requires = "export", value_parser = command_line)]
+    sizes: Option<String>,
 }
 
 impl SnapshotCommands {
     /// As they were given.
     pub(crate) fn arguments(self) -> Vec<String> {
-        let all = [("export", self.export), ("import", self.import), ("remove", self.remove), ("digest", self.digest)];
+        let all = [
+            ("export", self.export),
+            ("import", self.import),
+            ("remove", self.remove),
+            ("digest", self.digest),
+            ("sizes", self.sizes),
+        ];
         all.into_iter().filter_map(|(flag, line)| Some(format!("--{flag}={}", line?))).collect()
     }
 
     fn lines(self) -> Option<CommandLines> {
         let words =
             |line: Option<String>| line.iter().flat_map(|line| shlex::Shlex::new(line)).map(Into::into).collect();
-        let Self { export, import, remove, digest } = self;
+        let Self { export, import, remove, digest, sizes } = self;
         export.is_some().then(|| CommandLines {
             export: words(export),
             import: words(import),
             remove: words(remove),
             digest: words(digest),
+            sizes: words(sizes),
         })
     }
 }
@@ -156,11 +207,13 @@ fn secret(flag: &str, file: &Path) -> Result<String, Trouble> {
 }
 
 impl Sidecar {
-    pub(super) fn run(self, _: &Cli) -> Result<Exit, Trouble> {
+    pub(super) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
         if !self.listen.ip().is_loopback() && self.node_token_file.is_none() && self.tls_ca.is_none() {
             let why = "is not allowed without authentication: add --node-token-file or --tls-ca, or use 127.0.0.1";
             return Err(Trouble::new(Exit::Usage, format!("--listen {} {why}", self.listen)));
         }
+        let join = self.join.operation(&self.name, self.listen, self.tls_certificate.is_some())?;
+        let join = join.map(|operation| Ok::<_, Trouble>((Client::new(&cli.connection)?, operation))).transpose()?;
         let mut settings = Settings::new(self.name, self.data);
         settings.token =
             self.node_token_file.map(|file| secret("node-token-file", &file).map(Secret::new)).transpose()?;
@@ -177,6 +230,6 @@ impl Sidecar {
         (options.import_timeout, options.snapshot_bytes_per_second) = (self.import_timeout, self.snapshot_rate);
         options.verify_interval = Some(self.verify_every).filter(|interval| !interval.is_zero());
         let Self { listen, service, snapshots, command, json_log, .. } = self;
-        sidecar::run(Plan { settings, listen, service, snapshots: snapshots.lines(), command, json_log })
+        sidecar::run(Plan { settings, listen, service, snapshots: snapshots.lines(), command, json_log, join })
     }
 }

@@ -35,7 +35,7 @@ const KEYS: &[CopierKey] = &[
     CopierKey::new(
         "enabled",
         Flag(|of| &mut of.enabled),
-        "Whether this supervisor orders catch-ups. Turn it off if scripts or your application copy replicas.",
+        "Whether this supervisor orders catch-ups and moves replicas. Turn it off if scripts or your application copy replicas.",
     ),
     CopierKey::new(
         "transfers",
@@ -76,7 +76,7 @@ const KEYS: &[CopierKey] = &[
     ),
 ];
 
-/// Starts the copier. `None`: it is disabled, or Praefect replicates in this cluster.
+/// Starts the copier, and the mover where replicas can move. `None`: it is disabled, or Praefect replicates in this cluster.
 pub(super) async fn start(
     supervisor: &Supervisor,
     settings: &CopierSettings,
@@ -84,5 +84,9 @@ pub(super) async fn start(
     if !settings.enabled || supervisor.takes_unfenced() {
         return Ok(None);
     }
-    supervisor.start_replication(Arc::new(NodeTransfer), settings.options).await.map(Some)
+    let replication = supervisor.start_replication(Arc::new(NodeTransfer), settings.options).await?;
+    match supervisor.start_mover() {
+        Ok(()) | Err(Error::Unsupported(_)) => Ok(Some(replication)),
+        Err(error) => Err(error),
+    }
 }

@@ -260,7 +260,7 @@ async fn apply(
     certificate: Option<&Certificate>,
 ) -> Result<Vec<String>, String> {
     let Reread { config, settings: new, certificate: loaded, mut changes } =
-        Reread::of(file, supervisor.config()).await?;
+        Reread::of(file, supervisor.file_config().await).await?;
     // Everything that can fail comes before the first change.
     supervisor.reload(config).await.map_err(|error| error.to_string())?;
     let renewed = certificate.zip(loaded).is_some_and(|(certificate, new)| certificate.replace(new));

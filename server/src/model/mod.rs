@@ -7,6 +7,7 @@ mod additions;
 mod availability;
 mod copies;
 mod import;
+mod placement;
 mod repositories;
 mod sidecars;
 mod zones;
@@ -19,6 +20,9 @@ pub use availability::{
 };
 pub use copies::{CopyAttempts, ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, ReplicaRemoval};
 pub use import::{FullImport, FullNewRepository, Import, ImportReport, NewRepository, RefusedRepository};
+pub use placement::{
+    Membership, NodeLoad, PendingDeletion, Placement, PlacementOperation, PlacementRequest, ReplicaMove,
+};
 pub use repositories::{
     Acknowledged, Acknowledgement, Explanation, Failure, FullFailure, Lookup, Primary, PrimaryChange, Replica,
     Repository, RepositoryList, RepositoryPage, RepositoryState, UpToDateReplica,
@@ -263,6 +267,9 @@ pub struct FullOverview {
     /// The write quorum that the counts assume; `null` until it has been read.
     #[serde(default)]
     pub write_quorum: Option<AssumedQuorum>,
+    /// What moves, and what each node holds; `null` until it has been read, and where replicas do not move.
+    #[serde(default)]
+    pub placement: Option<Placement>,
 }
 
 impl FullOverview {

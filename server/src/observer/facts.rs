@@ -7,6 +7,7 @@ use crate::{
 use quorate::{
     ClusterStatus,
     messages::health::NodeHealth,
+    placement::PlacementReport,
     replication::ReplicationProgress,
     rules::{
         epoch::forgotten::DatabaseComparison,
@@ -90,6 +91,8 @@ pub struct Facts {
     pub labels: ClusterLabels,
     /// What the nodes report that are sidecars.
     pub sidecars: Reports,
+    /// What moves; `None` until it has been read, and where replicas do not move.
+    pub placement: Option<Arc<PlacementReport>>,
 }
 
 impl Facts {

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use quorate::{
     ClusterStatus, Supervisor,
     actors::BulkFailoverProgress,
+    placement::PlacementReport,
     rules::{
         health::{Verdict, consensus::Consensus},
         ids::NodeId,
@@ -147,6 +148,7 @@ pub(super) struct Reader<C> {
     states: RepeatedRead<Arc<Vec<StateCount>>>,
     changes: RepeatedRead<Changes>,
     copies: RepeatedRead<Vec<UnfinishedCopy>>,
+    placement: RepeatedRead<Option<Arc<PlacementReport>>>,
     /// The verdicts, and when they changed.
     verdicts: BTreeMap<NodeId, (Verdict, Option<Instant>)>,
     /// When a verdict or something else last changed.
@@ -159,7 +161,19 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
         let verdicts = BTreeMap::new();
         let (states, changes) = (RepeatedRead::new(OF_A_LONG_READ), RepeatedRead::new(OF_A_LONG_READ));
         let (cluster, copies) = (RepeatedRead::new(OF_A_SHORT_READ), RepeatedRead::new(OF_A_LONG_READ));
-        Self { supervisor, finished: Arc::default(), cluster, states, changes, copies, verdicts, changed, router }
+        let placement = RepeatedRead::new(OF_A_LONG_READ);
+        Self {
+            supervisor,
+            finished: Arc::default(),
+            cluster,
+            states,
+            changes,
+            copies,
+            placement,
+            verdicts,
+            changed,
+            router,
+        }
     }
 
     pub(super) fn consensus(&self) -> watch::Receiver<Option<Arc<Consensus>>> {
@@ -186,6 +200,13 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             self.states.start(&self.finished, async move { supervisor.repository_states().await.map(Arc::new) });
             let supervisor = self.supervisor.clone();
             self.copies.start(&self.finished, async move { supervisor.unfinished_copies(UNFINISHED).await });
+            let supervisor = self.supervisor.clone();
+            self.placement.start(&self.finished, async move {
+                match supervisor.placement_report().await {
+                    Err(quorate::Error::Unsupported(_)) => Ok(None),
+                    read => read.map(|report| Some(Arc::new(report))),
+                }
+            });
         }
         self.collect(QUICK).await
     }
@@ -200,6 +221,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
     pub(super) fn expire_counts(&mut self) {
         self.changes.expire();
         self.states.expire();
+        self.placement.expire();
     }
 
     /// Waits for the end of a read that was slow.
@@ -213,6 +235,8 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
         self.changes.take(patience).await;
         self.states.take(patience).await;
         self.copies.take(patience).await;
+        // Nothing else waits for it: its end causes another collection.
+        self.placement.take(Duration::ZERO).await;
         self.refresh().await
     }
 
@@ -249,6 +273,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             router: self.router.get().map(|waiting| waiting.status()),
             labels: self.supervisor.labels(),
             sidecars: self.supervisor.sidecar_reports(),
+            placement: self.placement.timed().and_then(|read| read.value),
         }
     }
 

@@ -8,8 +8,10 @@ use crate::{
     api::{Refusal, target},
     words::{duration, millis, parse_duration},
 };
-use quorate::rules::{ids::SupervisorName, labels::LabelChange, quorum::WriteQuorum, settings::Settings};
-use serde_json::{Value, json};
+use quorate::rules::{
+    ids::SupervisorName, labels::LabelChange, placement::PlacementSettings, quorum::WriteQuorum, settings::Settings,
+};
+use serde_json::{Map, Value, json};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -96,12 +98,22 @@ fn label(field: &str, value: &Value) -> Result<LabelChange, Refusal> {
 }
 
 /// Names and values of all settings. Times are in milliseconds.
-fn listed(settings: &Settings) -> Result<serde_json::Map<String, Value>, Refusal> {
+fn listed(settings: &impl serde::Serialize) -> Result<Map<String, Value>, Refusal> {
     match serde_json::to_value(settings) {
         Ok(Value::Object(all)) => Ok(all),
         Ok(_) => Err(Refusal::invalid("the settings cannot be listed")),
         Err(error) => Err(Refusal::invalid(error)),
     }
+}
+
+/// The settings of placement with some other values.
+fn overlaid(settings: &PlacementSettings, changed: &Map<String, Value>) -> Result<PlacementSettings, Refusal> {
+    changed.iter().try_fold(settings.clone(), |settings, (name, value)| {
+        let mut all = listed(&settings)?;
+        all.insert(name.clone(), value.clone());
+        serde_json::from_value(Value::Object(all))
+            .map_err(|error| Refusal::invalid(format!("{name} = {value} is not allowed: {error}")))
+    })
 }
 
 pub(super) async fn settings<C: Clone + Send + Sync + 'static>(
@@ -111,6 +123,11 @@ pub(super) async fn settings<C: Clone + Send + Sync + 'static>(
     let supervisor = context.supervisor;
     let current = supervisor.settings();
     let mut all = listed(&current)?;
+    let placement = supervisor.placement_settings();
+    let mut of_placement = listed(&placement)?;
+    // `quorate rebalance` sets it.
+    of_placement.remove("rebalance_once");
+    all.extend(of_placement.clone());
     let labels = supervisor.labels();
     let names = [(CLUSTER_NAME, json!(labels.name)), (PREFERRED_ZONE, json!(labels.preferred_zone))];
     let demands = match supervisor.write_demands().await {
@@ -158,7 +175,9 @@ pub(super) async fn settings<C: Clone + Send + Sync + 'static>(
         };
         // Times may have a unit, as in configuration files.
         let value = match &value {
-            Value::String(text) if known.is_number() => {
+            Value::String(text)
+                if known.is_number() && (name == "rebuild_delay" || !of_placement.contains_key(&name)) =>
+            {
                 let time = parse_duration(text).map_err(|error| Refusal::invalid(format!("{name}: {error}")))?;
                 millis(time).into()
             }
@@ -168,6 +187,14 @@ pub(super) async fn settings<C: Clone + Send + Sync + 'static>(
             details.push(format!("{name}: {known} → {value}"));
             *known = value;
         }
+    }
+    let moved: Map<_, _> = of_placement
+        .into_iter()
+        .filter_map(|(name, old)| all.remove_entry(&name).filter(|(_, new)| *new != old))
+        .collect();
+    let problems = overlaid(&placement, &moved)?.problems();
+    if !problems.is_empty() {
+        return Err(Refusal::invalid(problems.join("; ")));
     }
     let wanted: Settings = serde_json::from_value(Value::Object(all)).map_err(Refusal::invalid)?;
     if details.is_empty() {
@@ -180,6 +207,11 @@ pub(super) async fn settings<C: Clone + Send + Sync + 'static>(
         }
         if let Some(quorum) = quorum {
             supervisor.write_quorum_set(quorum).await?;
+        }
+        if !moved.is_empty() {
+            let change =
+                |known: &mut PlacementSettings| overlaid(known, &moved).into_iter().for_each(|new| *known = new);
+            supervisor.placement_settings_update(change).await?;
         }
         if supervisor.settings() != wanted {
             supervisor.settings_update(&wanted).await?;

@@ -6,6 +6,7 @@ mod cluster;
 mod drain;
 mod history;
 mod jobs;
+mod placement;
 mod primaries;
 mod removal;
 mod repositories;
@@ -22,7 +23,7 @@ pub(crate) use zones::no_zone;
 use crate::{
     access::Role,
     api::mount,
-    model::{Lookup, ReplicaRemoval, Resync, Verification, ZoneRequest},
+    model::{Lookup, PlacementRequest, ReplicaRemoval, Resync, Verification, ZoneRequest},
 };
 use actix_web::web::ServiceConfig;
 use serde::{Deserialize, Serialize};
@@ -158,6 +159,7 @@ const REQUEST_MAX: usize = 16 * 1_024;
 
 /// Mounts each request beside [`OperationRequest`] under its path.
 pub(crate) fn routes<C: Clone + Send + Sync + 'static>(api: &mut ServiceConfig) {
+    mount::<C, PlacementRequest>(api, "/placement");
     mount::<C, ReplicaRemoval>(api, "/removals");
     mount::<C, Resync>(api, "/resyncs");
     mount::<C, Verification>(api, "/verifications");

@@ -138,12 +138,15 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
     let is_new = given.is_empty();
     let storages: BTreeSet<Storage> = if is_new { all() } else { given };
     let needs_copies = storages != all();
+    let empty = supervisor.empty_repository(&of, path.clone())?;
+    let has_factor = !empty.assignments.is_empty();
     let target = Target::Path(of.clone(), path.clone());
     match supervisor.repository(&target).await {
         Err(Error::RepositoryNotFound) => {}
         Ok(known) => {
             let recorded: BTreeSet<Storage> = known.facts.replicas.into_iter().map(|replica| replica.storage).collect();
-            if is_recorded_from(&supervisor, known.facts.repository, &recorded, &storages).await? {
+            let listed = if is_new && has_factor { &recorded } else { &storages };
+            if is_recorded_from(&supervisor, known.facts.repository, &recorded, listed).await? {
                 return Ok(Prepared::nothing(format!(
                     "{path} is recorded already, with id {}.",
                     known.facts.repository
@@ -161,9 +164,11 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
     } else {
         ""
     };
-    let text = format!("{path} is recorded with replicas on {}. No file is created.{data}", names(&storages));
+    let hosts =
+        if is_new && has_factor { count(empty.replicas.len() as u64, "node", "nodes") } else { names(&storages) };
+    let text = format!("{path} is recorded with replicas on {hosts}. No file is created.{data}");
     Ok(Prepared::new(text, None, async move {
-        let new = NewRepository::new(of, path.clone(), storages.into_iter().collect());
+        let new = if is_new { empty } else { NewRepository::new(of, path.clone(), storages.into_iter().collect()) };
         let created = supervisor.repository_create(&new).await?;
         if needs_copies {
             // Nodes copy only under the epoch of a primary. If none can be elected now, the first lookup elects it.

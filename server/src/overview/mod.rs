@@ -2,6 +2,7 @@
 
 mod copies;
 mod nodes;
+pub(crate) mod placement;
 mod repositories;
 pub(crate) mod sidecars;
 mod status;
@@ -101,6 +102,10 @@ impl Built {
             cluster: self.data.cluster.clone(),
             availability: self.data.availability.clone(),
             write_quorum: self.data.write_quorum.clone(),
+            placement: self.data.placement.clone().map(|mut placement| {
+                placement.nodes.truncate(BRIEF);
+                placement
+            }),
         }
     }
 
@@ -116,7 +121,9 @@ pub(crate) fn build(facts: &Facts) -> Built {
     let counted = conditions(facts).zip(facts.states.as_ref().map(|states| Arc::clone(&states.value)));
     let counts = counted.as_ref().map(|(conditions, states)| conditions.counts(states.iter()));
     let what_if = counted.as_ref().map(|(conditions, states)| each_what_if(conditions, states)).unwrap_or_default();
-    let status = status::status(facts, &healthy, &supervisors, counts.as_ref());
+    let copies = facts.unfinished_copies.as_ref().map_or(&[][..], |read| &read.value);
+    let placement = facts.placement.as_ref().map(|report| placement::placement(report, copies, &facts.sidecars));
+    let status = status::status(facts, &healthy, &supervisors, counts.as_ref(), placement.as_ref());
     let overview = Overview {
         nodes: nodes::nodes(facts),
         database: Database {
@@ -154,6 +161,7 @@ pub(crate) fn build(facts: &Facts) -> Built {
             under_replicated: counts.under_replicated,
         }),
         write_quorum: facts.cluster.as_ref().map(|cluster| AssumedQuorum::of(&cluster.value.demands)),
+        placement,
     };
     let (from, complete_until) = (facts.name.clone(), facts.complete_until);
     Built { data, from, source, age, complete_until, what_if, counted, labels }

@@ -1,8 +1,8 @@
 //! Whether users are affected, by what, and what to do next.
 
-use super::{copies, repositories, sidecars};
+use super::{copies, placement, repositories, sidecars};
 use crate::{
-    model::{Level, Problem, Repositories, Status, Supervisor, SupervisorState},
+    model::{Level, Placement, Problem, Repositories, Status, Supervisor, SupervisorState},
     observer::{Facts, NodeFacts},
     words::{count, duration, millis, number, quoted, vote_reason},
 };
@@ -21,6 +21,7 @@ pub(super) fn status(
     healthy: &BTreeSet<NodeId>,
     supervisors: &[Supervisor],
     counts: Option<&AccessCounts>,
+    moves: Option<&Placement>,
 ) -> Status {
     let failover = facts.failover && facts.stale.is_none() && pause(facts).is_none();
     let repositories = counts.zip(facts.states.as_ref()).map(|(counts, states)| Repositories {
@@ -34,6 +35,7 @@ pub(super) fn status(
     problems.extend(of_nodes(facts));
     problems.extend(sidecars::problems(facts, healthy));
     problems.extend(of_supervisors(supervisors));
+    problems.extend(moves.into_iter().flat_map(placement::problems));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     // Before everything else: it explains why the rest lasts.
     problems.splice(0..0, pause(facts));

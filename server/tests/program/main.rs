@@ -7,6 +7,7 @@ mod exit_codes;
 mod faults;
 mod hooks;
 mod import;
+mod placement;
 mod process;
 use quorate_test_postgres::server;
 mod sidecars;

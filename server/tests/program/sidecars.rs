@@ -21,10 +21,10 @@ use std::{
 use tokio::runtime::Runtime;
 use tonic::{Code, Request, Status, transport::Channel};
 
-const PATH: &str = "tenant 7/ü%";
+pub(crate) const PATH: &str = "tenant 7/ü%";
 const NODES: [&str; 3] = ["g1", "g2", "g3"];
 
-struct Client {
+pub(crate) struct Client {
     runtime: Runtime,
     blobs: BlobsClient<Channel>,
 }
@@ -36,7 +36,7 @@ impl Client {
         Client { runtime, blobs }
     }
 
-    fn of(cluster: &Cluster, router: u16) -> Client {
+    pub(crate) fn of(cluster: &Cluster, router: u16) -> Client {
         Client::at(cluster.port + 10 + router)
     }
 
@@ -49,7 +49,7 @@ impl Client {
         request
     }
 
-    fn put(&self, key: &str, metadata: &[(&'static str, &str)]) -> Result<(), Status> {
+    pub(crate) fn put(&self, key: &str, metadata: &[(&'static str, &str)]) -> Result<(), Status> {
         let blob = Blob { key: format!("<{key}>"), data: b"data".into() };
         self.runtime.block_on(self.blobs.clone().put(Client::request(blob, metadata))).map(drop)
     }
@@ -61,7 +61,7 @@ impl Client {
 }
 
 /// With the repository [`PATH`], whose first write is on all nodes.
-fn cluster(options: &[&str]) -> Cluster {
+pub(crate) fn cluster(options: &[&str]) -> Cluster {
     let cluster =
         Cluster::start_with(&[options, &["--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"]].concat());
     Client::of(&cluster, 0).put("first", &[]).unwrap();
@@ -74,7 +74,7 @@ fn file(cluster: &Cluster, node: &str) -> Option<PathBuf> {
     files.into_iter().find(|file| file.is_file() && file.extension().is_none())
 }
 
-fn data(cluster: &Cluster, node: &str) -> String {
+pub(crate) fn data(cluster: &Cluster, node: &str) -> String {
     String::from_utf8_lossy(&file(cluster, node).and_then(|file| fs::read(file).ok()).unwrap_or_default()).into_owned()
 }
 
@@ -101,7 +101,7 @@ fn sum_of(cluster: &Cluster, metric: &str) -> f64 {
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
 }
 
-fn dev(cluster: &Cluster, action: &str, node: &str) {
+pub(crate) fn dev(cluster: &Cluster, action: &str, node: &str) {
     let (code, said, errors) = cluster.run(&["dev", action, node]);
     assert_eq!(code, 0, "{action} {node}: {said}{errors}");
 }
@@ -355,7 +355,7 @@ fn a_sidecar_does_not_start_beside_a_service_that_has_outlived_the_last_one() {
     assert!(code == 1 && errors.contains("an earlier service still runs"), "{errors}");
 }
 
-struct Process(Child);
+pub(crate) struct Process(pub(crate) Child);
 
 impl Drop for Process {
     fn drop(&mut self) {

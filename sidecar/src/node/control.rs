@@ -1,6 +1,6 @@
 //! The control streams of supervisors. Over them the engine asks for what needs the database, so it needs no address or credential of it.
 
-use super::Node;
+use super::{Node, usage};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate::{
@@ -119,7 +119,8 @@ async fn serve(
                 node.supervisors.with(number, |of| of.deciding_at = is_deciding.then(Instant::now));
                 let ((findings, totals), log) = (node.engine.findings(), node.membership.log());
                 let (problem, blocked) = (node.health.problem(), node.engine.blocked());
-                send(outgoing, &FromSidecar::Report(Report { log, problem, findings, totals, blocked }))?;
+                let usage = *node.meter.last.borrow();
+                send(outgoing, &FromSidecar::Report(Report { log, problem, findings, totals, blocked, usage }))?;
                 while tasks.try_join_next().is_some() {}
                 commands.retain(|_, task| !task.is_finished());
             }
@@ -135,6 +136,14 @@ async fn serve(
                 let task = tasks.spawn(async move {
                     let done = node.engine.command(&path, command).await.map_err(|error| error.to_string());
                     _ = send(&outgoing, &FromSidecar::Done(id, done));
+                });
+                commands.insert(id, task);
+            }
+            ToSidecar::Measure(id) => {
+                let (node, outgoing) = (Arc::clone(node), outgoing.clone());
+                let task = tasks.spawn(async move {
+                    let done = usage::measure(&node, |sizes| _ = send(&outgoing, &FromSidecar::Sizes(id, sizes))).await;
+                    _ = send(&outgoing, &FromSidecar::Done(id, done.map_err(|error| error.to_string())));
                 });
                 commands.insert(id, task);
             }

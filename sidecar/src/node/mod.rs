@@ -7,6 +7,7 @@
 //! | `peers` | streams to other sidecars |
 //! | `membership` | which node of which cluster this is, and its epoch log |
 //! | `health` | whether the node serves |
+//! | `usage` | how full the node is |
 //! | `upstream` | connections to a service in another process |
 
 mod calls;
@@ -15,6 +16,7 @@ mod health;
 mod membership;
 mod peers;
 mod upstream;
+mod usage;
 
 pub use upstream::connect;
 
@@ -119,6 +121,7 @@ struct Node {
     membership: Arc<Membership>,
     supervisors: Supervisors,
     health: Arc<Health>,
+    meter: usage::Meter,
     fence: FenceServer,
     upload_timeout: Duration,
     /// Each write in progress has a receiver.
@@ -174,6 +177,7 @@ impl Sidecar {
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         let Settings { name, directory, token, dial, upload_timeout, options, simulated } = settings;
+        let disk = simulated.is_none().then(|| directory.clone());
         let (epochs, network) = simulated.map(|of| (of.epochs, of.network)).unzip();
         let (health, plain) = (Arc::new(Health::new()), service::boxed(service));
         let credential = options.replica_authorization.clone();
@@ -200,6 +204,7 @@ impl Sidecar {
             membership,
             supervisors,
             health,
+            meter: usage::Meter { snapshots: Arc::clone(&snapshots), directory: disk, last: watch::Sender::default() },
             fence: fence.server(),
             upload_timeout,
             writes,
@@ -208,6 +213,7 @@ impl Sidecar {
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(control::forward(Arc::clone(&node), requests));
+        tasks.spawn(usage::watch(Arc::clone(&node)));
         tasks.spawn(health::publish(Arc::clone(&node)));
         tasks.spawn(health::watch_service(Arc::clone(&node), service::channel(own), snapshots));
         Ok(Self { node, fence, _tasks: tasks })

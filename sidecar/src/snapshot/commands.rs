@@ -5,7 +5,11 @@ use crate::{
     payload::{CHUNK, Spool},
 };
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
     env,
@@ -17,9 +21,10 @@ use std::{
     sync::Arc,
 };
 use tokio::{
-    io::AsyncReadExt as _,
+    io::{AsyncBufReadExt as _, AsyncReadExt as _},
     process::{Child, Command},
 };
+use tokio_util::io::StreamReader;
 use xxhash_rust::xxh3::Xxh3;
 
 /// Each is a program with its arguments, and finds the repository in the environment variable `QUORATE_PATH`. No shell is involved.
@@ -33,6 +38,8 @@ pub struct CommandLines {
     pub remove: Vec<OsString>,
     /// Writes anything that is equal exactly if the data is, and exits with 0. It may be long. Empty: replicas cannot be verified.
     pub digest: Vec<OsString>,
+    /// Writes a line for each repository, with its bytes, a tab or a space, and its path; and exits with 0. Empty: sizes are unknown.
+    pub sizes: Vec<OsString>,
 }
 
 /// Runs [`CommandLines`].
@@ -137,8 +144,8 @@ fn is_found(program: &OsString) -> bool {
 
 impl Snapshots for Commands {
     fn check(&self) -> BoxFuture<'static, io::Result<()>> {
-        let CommandLines { export, import, remove, digest } = &self.lines;
-        let mut programs = [export, import, remove, digest].into_iter().filter_map(|words| words.first());
+        let CommandLines { export, import, remove, digest, sizes } = &self.lines;
+        let mut programs = [export, import, remove, digest, sizes].into_iter().filter_map(|words| words.first());
         let missing =
             programs.find(|program| !is_found(program)).map(|program| format!("there is no program {program:?}"));
         Box::pin(async { missing.map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::NotFound, why))) })
@@ -165,6 +172,26 @@ impl Snapshots for Commands {
             }
             Ok(hash.digest128().to_be_bytes().to_vec().into())
         })
+    }
+
+    fn sizes(&self) -> BoxStream<'static, io::Result<(String, u64)>> {
+        if self.lines.sizes.is_empty() {
+            return stream::iter([Err(io::ErrorKind::Unsupported.into())]).boxed();
+        }
+        let lines = StreamReader::new(output(&self.lines.sizes, "")).lines();
+        Box::pin(stream::try_unfold(lines, async |mut lines| {
+            let Some(line) = lines.next_line().await? else { return Ok(None) };
+            let size = line
+                .trim_start()
+                .split_once(['\t', ' '])
+                .and_then(|(bytes, path)| Some((path.to_owned(), bytes.parse().ok()?)));
+            let wrong = || {
+                io::Error::other(format!(
+                    "the command for sizes wrote {line:.80?}: a line must be bytes, a tab, and a path"
+                ))
+            };
+            Ok(Some((size.ok_or_else(wrong)?, lines)))
+        }))
     }
 
     fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>> {

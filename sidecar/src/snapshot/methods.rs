@@ -2,7 +2,10 @@
 
 use super::{
     Data, Snapshots,
-    proto::{DigestRequest, ExportRequest, ImportRequest, RemoveRequest, snapshots_client::SnapshotsClient},
+    proto::{
+        DigestRequest, ExportRequest, ImportRequest, ListRequest, RemoveRequest, sizes_client::SizesClient,
+        snapshots_client::SnapshotsClient,
+    },
 };
 use crate::{
     payload::Body,
@@ -29,7 +32,7 @@ const MESSAGE_MAX: usize = 17 << 20;
 
 /// Calls the service's own methods.
 #[derive(Clone)]
-pub struct Methods(SnapshotsClient<Channel>);
+pub struct Methods(SnapshotsClient<Channel>, SizesClient<Channel>);
 
 impl Methods {
     /// Takes what [`Ports::service`](crate::Ports::service) does.
@@ -42,7 +45,8 @@ impl Methods {
             + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        Self(SnapshotsClient::new(service::channel(service::boxed(service))).max_decoding_message_size(MESSAGE_MAX))
+        let channel = service::channel(service::boxed(service));
+        Self(SnapshotsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX), SizesClient::new(channel))
     }
 }
 
@@ -120,6 +124,12 @@ impl Snapshots for Methods {
     fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>> {
         let (mut client, request) = (self.0.clone(), RemoveRequest { path: path.to_owned() });
         Box::pin(async move { client.remove(request).await.map(drop).map_err(failed("Remove")) })
+    }
+
+    fn sizes(&self) -> BoxStream<'static, io::Result<(String, u64)>> {
+        let mut client = self.1.clone();
+        let replies = async move { client.list(ListRequest {}).await.map(tonic::Response::into_inner) };
+        replies.try_flatten_stream().map_ok(|size| (size.path, size.bytes)).map_err(failed("List")).boxed()
     }
 
     fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>> {

@@ -36,4 +36,8 @@ pub trait Snapshots: Send + Sync + 'static {
     /// Equal on two replicas exactly if their data is. Fails with [`io::ErrorKind::Unsupported`] if the service has none, and
     /// with [`io::ErrorKind::NotConnected`] if it cannot be reached.
     fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>>;
+    /// The path of each repository, with its size in bytes. Default: fails with [`io::ErrorKind::Unsupported`].
+    fn sizes(&self) -> BoxStream<'static, io::Result<(String, u64)>> {
+        Box::pin(futures_util::stream::iter([Err(io::ErrorKind::Unsupported.into())]))
+    }
 }

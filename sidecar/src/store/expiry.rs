@@ -7,7 +7,12 @@ use crate::{
     wire::decode,
 };
 use quorate::rules::time::Timestamp;
-use std::{collections::BTreeMap, fs, io, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    sync::{PoisonError, atomic::Ordering},
+    time::Duration,
+};
 
 /// Maximum number of entries, and of responses, that one sweep looks at.
 const SWEPT_MAX: usize = 100_000;
@@ -66,10 +71,7 @@ impl Sweeper {
             let (path, size): (String, u64) = decode(&value)?;
             if trims.get(&path).is_none_or(|trim| trim.log != log) && store.head(&path)?.log != log {
                 // Its repository may have trimmed it before the log was replaced.
-                if store.keys.contains_key(&listed).map_err(failed)? {
-                    store.delete(&entry_key(log, index), &listed)?;
-                    store.uncount(size);
-                }
+                store.delete_entry(&entry_key(log, index), &listed, size)?;
             } else {
                 let trim = trims.entry(path).or_default();
                 *trim = Trim { log, expired: index, excess: if excess > 0 { index } else { trim.excess } };
@@ -87,6 +89,30 @@ impl Store {
         batch.remove(&self.keys, listed);
         batch.commit().map_err(failed)?;
         self.delete_bodies(&[record.to_vec()])
+    }
+
+    /// For an entry of a replaced log, which the sweep and a removal may find at the same time.
+    fn delete_entry(&self, record: &[u8], listed: &[u8], size: u64) -> io::Result<()> {
+        let _alone = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.keys.contains_key(listed).map_err(failed)? {
+            self.delete(record, listed)?;
+            self.uncount(size);
+        }
+        Ok(())
+    }
+
+    /// Deletes all entries and responses of a repository's earlier logs.
+    pub(crate) fn purge(&self, path: &str, head: &mut Head) -> io::Result<()> {
+        for log in std::mem::take(&mut head.replaced) {
+            for row in self.keys.prefix(key(b'e', &[&log.to_be_bytes()])) {
+                let (record, value) = row.into_inner().map_err(failed)?;
+                let (logged, _, entry): (u64, u64, Entry<Payload>) = decode(&value)?;
+                self.delete_entry(&record, &age_key(b'a', logged, &record), size(&entry))?;
+            }
+            self.discard_responses(log)?;
+        }
+        self.commit(self.database.batch(), path, head)?;
+        self.sync()
     }
 
     /// A record that returns after a reboot must find its file, so its deletion is synced first.

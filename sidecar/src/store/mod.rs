@@ -56,6 +56,9 @@ const JOURNAL_BYTES: u64 = 64 << 20;
 /// What an entry costs on disk beside its request and response, roughly.
 const ENTRY_OVERHEAD: u64 = 512;
 
+/// Maximum number of earlier logs that a removal deletes. Older ones only expire.
+const REPLACED_MAX: usize = 64;
+
 /// Which log a repository has, and its positions.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
@@ -66,6 +69,9 @@ pub(crate) struct Head {
     bytes: u64,
     /// The time of its first entry, or of its last verification.
     pub(crate) verified: Option<Duration>,
+    /// Its earlier logs, of which records may be left.
+    #[serde(default)]
+    replaced: Vec<u64>,
 }
 
 impl Head {
@@ -85,6 +91,8 @@ pub(crate) struct Store {
     /// Counts the requests to sync, and holds the last one that is on disk. Concurrent requests share one fsync.
     requested: AtomicU64,
     synced: Mutex<u64>,
+    /// Held while an entry of a replaced log is deleted.
+    deleting: Mutex<()>,
 }
 
 fn key(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -140,8 +148,8 @@ impl Store {
         let database = database.worker_threads(2).open().map_err(failed)?;
         let keys = database.keyspace("sidecar", || KeyspaceCreateOptions::default().max_memtable_size(MEMTABLE_BYTES));
         let (keys, spool) = (keys.map_err(failed)?, Spool::open(directory.join("spool"))?);
-        let (bytes, requested, synced) = Default::default();
-        let store = Self { database, keys, bodies, spool, boot, bytes, requested, synced };
+        let (bytes, requested, synced, deleting) = Default::default();
+        let store = Self { database, keys, bodies, spool, boot, bytes, requested, synced, deleting };
         match store.get(b"format")? {
             None => store.put(b"format".into(), &FORMAT)?,
             Some(FORMAT) => {}
@@ -258,7 +266,10 @@ impl Store {
 
     /// Begins the log with this number, whose request table may be filled already.
     pub(crate) fn reset(&self, path: &str, head: &mut Head, log: u64, start: Option<Position>) -> io::Result<()> {
-        *head = Head { log, history: start.map(History::new), ..Head::default() };
+        let mut replaced = std::mem::take(&mut head.replaced);
+        replaced.extend(head.history.is_some().then_some(head.log));
+        replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
+        *head = Head { log, history: start.map(History::new), replaced, ..Head::default() };
         self.commit(self.database.batch(), path, head)?;
         self.sync()
     }

@@ -343,6 +343,28 @@ async fn a_removal_deletes_the_data_of_a_replica_and_never_that_of_the_primary()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_removal_deletes_the_writes_in_the_log_too() {
+    let cluster = cluster().await;
+    cluster.attempt(1, None, request("Append", "a", upload(2))).await.unwrap();
+    cluster.settle("a").await;
+    until_idle(&cluster).await;
+    assert_eq!(files(&cluster, 2, "bodies"), 1);
+    cluster.engine(2).command("a", Command::Remove(cluster.route("a").claim)).await.unwrap();
+    assert_eq!([1, 2].map(|node| files(&cluster, node, "bodies")), [1, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_erasure_ends_and_leaves_the_next_repository_of_its_path_alone() {
+    let cluster = cluster().await;
+    let mut erased = cluster.route("a").claim;
+    cluster.elect("a", &cluster.nodes[0].name);
+    cluster.append("a", "second").await;
+    (erased.repository.0, erased.primary) = (erased.repository.0 + 100, None);
+    cluster.engine(0).command("a", Command::Remove(erased)).await.unwrap();
+    assert_eq!(cluster.read("a").await, "first,second");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replicas_can_get_a_fixed_credential_instead_of_the_clients() {
     let cluster = cluster_with(|options| options.replica_authorization = "Bearer fixed".parse().ok()).await;
     let mut write = request("Append", "a", text("second"));

@@ -158,7 +158,8 @@ impl Comparison {
 
     /// Corrects the database. Returns whether it answered.
     async fn restore(&self, store: &dyn EpochLogStore, found: &Found) -> bool {
-        let all: Vec<_> = found.iter().filter(|(_, one)| !one.writes.is_empty() || one.election.is_some()).collect();
+        let all: Vec<_> =
+            found.iter().filter(|(_, one)| one.latest_write().is_some() || one.election.is_some()).collect();
         let mut restored = 0_u64;
         for batch in all.chunks(BATCH) {
             let batch = batch.iter().map(|(repository, one)| (**repository, (*one).clone())).collect();

@@ -91,11 +91,14 @@ pub(crate) fn choose(
         // Order: assigned storages before others, and in each group the primary first, then the newest data.
         let next = order.iter().filter(|storage| !chosen.contains(**storage)).min_by_key(|storage| {
             let zone = in_zone.get(&zones.get(**storage)).copied().unwrap_or(0);
+            let (is_assigned, data) = (assigned.contains(**storage), generations.get(**storage));
             (
-                !assigned.contains(**storage),
+                !is_assigned,
                 primary != Some(**storage),
-                Reverse(generations.get(**storage)),
+                // Data that is left on an unassigned storage saves a copy, which is worth less than a zone.
+                Reverse(data.filter(|_| is_assigned)),
                 zone,
+                Reverse(data),
                 down.contains(**storage),
             )
         });

@@ -9,12 +9,31 @@
 //! If another primary was elected before the nodes with the write answered, the write is lost: the database counts the new
 //! primary's writes instead. That is reported, not corrected.
 //!
+//! A node that deletes a replica which has moved away records a [`tombstone`] first. Otherwise a database that has forgotten the move would take
+//! the empty node for up to date, as long as the others are down or unknown to it.
+//!
 //! A database that forgot something has forgotten the latest of it, too. So the records are read from the latest one
 //! backwards, and only until the database knows all of them.
 
 use super::{Epoch, Generation};
 use crate::rules::ids::{NodeId, RepositoryId, Storage};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Set in the ids of tombstones, and far above that of any repository.
+const TOMBSTONE: i64 = 1 << 62;
+
+/// The id under which a node records a generation that it does not have. Fences store it like any other, and supervisors of earlier
+/// versions ignore it.
+#[doc(hidden)]
+#[must_use]
+pub fn tombstone(of: RepositoryId) -> RepositoryId {
+    RepositoryId(of.0 | TOMBSTONE)
+}
+
+/// The repository, if this is the id of its tombstone.
+fn buried(id: RepositoryId) -> Option<RepositoryId> {
+    (id.0 >= TOMBSTONE).then_some(RepositoryId(id.0 ^ TOMBSTONE))
+}
 
 /// The latest generation of each repository that one node is known to have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -170,7 +189,8 @@ impl NodeRecords {
     #[must_use]
     pub fn repositories(&self) -> BTreeSet<RepositoryId> {
         let epochs = self.epochs.iter().map(|record| record.repository);
-        epochs.chain(self.writes.iter().map(|record| record.repository)).collect()
+        let writes = self.writes.iter().map(|record| record.repository);
+        epochs.chain(writes.clone()).chain(writes.filter_map(buried)).collect()
     }
 
     /// Whether they can show that the database knows all earlier records. Those of repositories that it lacks cannot.
@@ -231,6 +251,12 @@ impl RecordedRepository {
         self.replicas.iter().filter(|(_, known)| Some(**known) == self.generation).map(|(storage, _)| storage)
     }
 
+    /// Whether only a tombstone has told the database its generation, and this one is as late. No write was acknowledged since.
+    fn awaits(&self, generation: Generation) -> bool {
+        let is_unclaimed = |latest| self.replicas.keys().all(|storage| !self.knows(storage, latest));
+        !self.replicas.is_empty() && self.generation.is_some_and(|latest| latest <= generation && is_unclaimed(latest))
+    }
+
     /// Whether the database knows that the storage once had this generation. A lost replica keeps its last one as
     /// `-1 - generation`.
     fn knows(&self, storage: &Storage, generation: Generation) -> bool {
@@ -249,6 +275,8 @@ pub struct Forgotten {
     pub election: Option<(Epoch, Storage)>,
     /// Storages with writes that are lost, because another primary was elected without them.
     pub lost: BTreeSet<Storage>,
+    /// A generation that a replica lacks which the database has as up to date, because it was deleted.
+    pub(crate) tombstone: Option<Generation>,
 }
 
 /// The parts of a node's records that the database does not know. Repositories that are not `recorded` were deleted, or
@@ -263,14 +291,21 @@ pub fn forgotten(
 ) -> BTreeMap<RepositoryId, Forgotten> {
     let mut found = BTreeMap::<RepositoryId, Forgotten>::new();
     for WriteRecord { repository, generation, epoch, .. } in &records.writes {
+        if let Some((id, known)) = buried(*repository).and_then(|id| recorded.get_key_value(&id))
+            && known.epoch.is_some_and(|known| known <= *epoch)
+            && known.generation < Some(*generation)
+            && known.up_to_date().any(|current| current == storage)
+        {
+            found.entry(*id).or_default().tombstone = Some(*generation);
+        }
         let Some(known) = recorded.get(repository) else { continue };
         let is_restored = restored.get(repository) == Some(generation) && known.generation == Some(*generation);
         let is_newer = known.generation < Some(*generation) || (is_restored && !known.knows(storage, *generation));
-        if known.epoch > Some(*epoch) {
+        if known.epoch > Some(*epoch) && !known.awaits(*generation) {
             if is_newer || !known.knows(storage, *generation) {
                 found.entry(*repository).or_default().lost.insert(storage.clone());
             }
-        } else if is_newer {
+        } else if is_newer || known.awaits(*generation) {
             found.entry(*repository).or_default().writes.insert(storage.clone(), *generation);
         }
     }
@@ -299,16 +334,17 @@ impl Forgotten {
     pub fn merge(&mut self, other: Forgotten) {
         self.writes.extend(other.writes);
         self.lost.extend(other.lost);
+        self.tombstone = self.tombstone.max(other.tombstone);
         let epoch = |election: &Option<(Epoch, Storage)>| election.as_ref().map(|(epoch, _)| *epoch);
         if epoch(&other.election) > epoch(&self.election) {
             self.election = other.election;
         }
     }
 
-    /// The highest generation, and the storages that have it.
+    /// The highest generation, and the storages that have it. There may be none.
     #[must_use]
     pub fn latest_write(&self) -> Option<(Generation, BTreeSet<Storage>)> {
-        let latest = *self.writes.values().max()?;
+        let latest = *self.writes.values().chain(&self.tombstone).max()?;
         let have = self.writes.iter().filter(|(_, generation)| **generation == latest);
         Some((latest, have.map(|(storage, _)| storage.clone()).collect()))
     }

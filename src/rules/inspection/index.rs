@@ -96,6 +96,21 @@ impl RepositoryState {
         self.up_to_date.iter().chain(self.others.difference(&self.marked)).cloned().collect()
     }
 
+    /// The assigned storages. None means all.
+    pub(crate) fn assigned(&self) -> impl Iterator<Item = &Storage> {
+        let recorded =
+            self.assigned.is_none().then(|| self.up_to_date.iter().chain(self.others.difference(&self.marked)));
+        self.assigned.iter().flatten().chain(recorded.into_iter().flatten())
+    }
+
+    /// The storages with a replica that is neither assigned nor marked for deletion.
+    pub(crate) fn unassigned(&self) -> impl Iterator<Item = &Storage> {
+        let assigned = self.assigned.iter().filter(|assigned| !assigned.is_empty());
+        assigned.flat_map(|assigned| {
+            self.up_to_date.iter().chain(self.others.difference(&self.marked)).filter(|one| !assigned.contains(*one))
+        })
+    }
+
     /// This number of repositories in this state.
     fn placement(&self, repositories: u64) -> Placement {
         let replicas = self.up_to_date.len().saturating_add(self.others.len());
@@ -112,6 +127,12 @@ impl RepositoryState {
     #[must_use]
     pub fn availability(&self, healthy: &BTreeSet<NodeId>) -> Availability {
         availability([&self.placement(1)], healthy)
+    }
+
+    /// Whether it has no assignments, so that every configured storage should have a replica.
+    #[must_use]
+    pub fn is_everywhere(&self) -> bool {
+        self.assigned().next().is_none()
     }
 
     /// Whether it has a replica on this storage.
@@ -231,7 +252,17 @@ impl RepositoryIndex {
         self.in_use().map(|(state, count)| (state.clone(), count)).collect()
     }
 
-    fn in_use(&self) -> impl Iterator<Item = (&RepositoryState, u64)> {
+    /// Each repository of a virtual storage with its state, in order of id.
+    #[doc(hidden)]
+    pub fn repositories_of(&self, of: &VirtualStorage) -> impl Iterator<Item = (RepositoryId, &RepositoryState)> {
+        let mut states = vec![None; self.counts.len()];
+        for (state, number) in self.states.iter().filter(|(state, _)| state.virtual_storage == *of) {
+            states.get_mut(place(*number)).into_iter().for_each(|known| *known = Some(state));
+        }
+        self.repositories.iter().filter_map(move |(id, number)| Some((*id, (*states.get(place(*number))?)?)))
+    }
+
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = (&RepositoryState, u64)> {
         let count = |number: &u32| self.counts.get(place(*number)).copied().filter(|count| *count > 0);
         self.states.iter().filter_map(move |(state, number)| Some((state, count(number)?)))
     }

@@ -3,7 +3,7 @@
 use super::{Claim, Report, Route, State};
 use crate::rules::{
     epoch::Generation,
-    ids::{ClusterId, Storage, VirtualStorage},
+    ids::{ClusterId, RepositoryId, Storage, VirtualStorage},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -25,6 +25,8 @@ pub enum ToSidecar {
     Order(String, Order),
     /// The response is [`FromSidecar::Done`] with this number.
     Command(String, u64, Command),
+    /// Asks for the sizes of all repositories. The responses are [`FromSidecar::Sizes`] and [`FromSidecar::Done`] with this number.
+    Measure(u64),
     /// Nobody waits for the command with this number any more.
     Cancel(u64),
 }
@@ -58,6 +60,8 @@ pub enum FromSidecar {
     Report(Report),
     /// About the repository with this path.
     Request(String, Request),
+    /// A part of the measurement with this number, in bytes. A service that knows no sizes has none.
+    Sizes(u64, Vec<(RepositoryId, u64)>),
     /// The end of the command with this number.
     Done(u64, Result<(), String>),
 }

@@ -5,7 +5,7 @@ mod control;
 mod report;
 
 pub use control::{Command, FromSidecar, Hello, Order, Reply, Request, RequestKind, ToSidecar};
-pub use report::{Condition, Finding, Report, Totals};
+pub use report::{Condition, Finding, Report, Totals, Usage};
 
 use super::{
     election::{ElectionFacts, Refusal, SwitchoverRefusal, check_switchover},

@@ -1,6 +1,9 @@
-//! What a sidecar tells operators. Only reports depend on it.
+//! What a sidecar tells operators. Only reports and placement depend on it.
 
-use crate::rules::ids::{EpochLogId, RepositoryId, Storage};
+use crate::rules::{
+    ids::{EpochLogId, RepositoryId, Storage},
+    placement::Space,
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,6 +20,17 @@ pub struct Report {
     pub totals: Totals,
     /// The repositories with [`Condition::Blocked`], listed or not.
     pub blocked: BTreeSet<RepositoryId>,
+    /// How full it is.
+    pub usage: Usage,
+}
+
+/// What a sidecar has last measured.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// The size of all its repositories. `None`: the service does not tell.
+    pub bytes: Option<u64>,
+    /// The file system of its log, which is taken to be that of the data.
+    pub space: Option<Space>,
 }
 
 /// Something about one replica: the sidecar's own, or another of a repository whose primary it is.

@@ -21,6 +21,7 @@ mod health;
 mod inspection;
 mod link;
 mod operations;
+mod placement;
 mod replication;
 mod repositories;
 mod state;

@@ -41,6 +41,10 @@ pub(super) struct Queued {
 }
 
 impl Queued {
+    pub(super) fn is_of(&self, repository: RepositoryId, storage: &Storage) -> bool {
+        self.repository == repository && self.target.storage == *storage
+    }
+
     /// Makes it claimable at once.
     fn release(&mut self) {
         (self.claim, self.until) = (None, None);

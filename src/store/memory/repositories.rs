@@ -14,6 +14,7 @@ use crate::store::{
     Acknowledged, Answer, AppliedWrite, Change, ChangeKind, Created, Deleted, NewRepository, Outcome, Refused,
     ReplicationStore, RepositoryPage, RepositoryStore, StorageChange, StoreOp, WriteResult,
     commit_rules::{Precondition, Repository, repository_edits},
+    placement::PlacementStore,
 };
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -121,6 +122,10 @@ impl RepositoryStore for MemoryStore {
         })
     }
 
+    fn placement_store(&self) -> Option<&dyn PlacementStore> {
+        Some(self)
+    }
+
     fn replication_store(&self) -> Option<&dyn ReplicationStore> {
         Some(self)
     }
@@ -178,7 +183,7 @@ impl State {
         Outcome::Done(Created { repository: id, epoch })
     }
 
-    fn delete(&mut self, id: RepositoryId, precondition: &Precondition) -> Outcome<Deleted> {
+    pub(super) fn delete(&mut self, id: RepositoryId, precondition: &Precondition) -> Outcome<Deleted> {
         if let Some(rejection) = self.rejection(id, precondition) {
             return rejection;
         }

@@ -1,6 +1,6 @@
 //! The tables of the in-memory database, and functions that all transactions share.
 
-use super::{Activity, cache::Feed, replication::Queued};
+use super::{Activity, cache::Feed, placement::Placement, replication::Queued};
 use crate::rules::{
     election::{ElectionFacts, ReplicaFacts, StorageAttributes},
     epoch::{Epoch, Era, FactsVersion, Generation, Given, Revision, log::EpochLog},
@@ -58,6 +58,7 @@ pub(super) struct State {
     pub(super) shards: BTreeMap<VirtualStorage, Shard>,
     pub(super) shard_changes: Vec<(VirtualStorage, Change)>,
     pub(super) feed: Feed,
+    pub(super) placement: Placement,
     pub(super) operations: Vec<store::Operation>,
     pub(super) labels: ClusterLabels,
     /// The write quorums of each supervisor's routers, and when they expire.
@@ -226,6 +227,7 @@ impl State {
             shards: BTreeMap::new(),
             shard_changes: Vec::new(),
             feed: Feed::default(),
+            placement: Placement::default(),
             operations: Vec::new(),
             labels: ClusterLabels::default(),
             router_demands: BTreeMap::new(),

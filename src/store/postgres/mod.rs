@@ -21,6 +21,7 @@ mod inspection;
 mod migrations;
 mod notifications;
 mod operations;
+mod placement;
 mod repeat;
 mod replication;
 mod repositories;
@@ -302,6 +303,11 @@ impl PostgresStore {
             | StoreOp::PraefectRestore
             | StoreOp::Labels
             | StoreOp::WriteDemands
+            | StoreOp::Placement
+            | StoreOp::PlacementChange
+            | StoreOp::Moves
+            | StoreOp::MovesAdvance
+            | StoreOp::Deletions
             | StoreOp::Events
             | StoreOp::RepositoriesAdd
             | StoreOp::RepositoryStates

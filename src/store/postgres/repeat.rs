@@ -28,6 +28,7 @@ fn is_repeatable(op: StoreOp) -> bool {
         | StoreOp::SettleFacts
         | StoreOp::ShardFacts
         | StoreOp::ShardHistory
+        | StoreOp::Placement
         | StoreOp::RepositoriesCount
         | StoreOp::UpToDate
         | StoreOp::ChangesSince
@@ -94,6 +95,10 @@ fn is_repeatable(op: StoreOp) -> bool {
         | StoreOp::PauseSet
         | StoreOp::DrainFor
         | StoreOp::AdmitFirstRelease
+        | StoreOp::PlacementChange
+        | StoreOp::Moves
+        | StoreOp::MovesAdvance
+        | StoreOp::Deletions
         | StoreOp::PraefectRestore => false,
     }
 }

@@ -11,13 +11,14 @@ use crate::store::{
     RepositoryPage, RepositoryStore, StorageChange, StoreOp, WriteResult,
     listing::PageDoc,
     outcome::{Done, outcome, outcomes},
+    placement::PlacementStore,
     statement::Statement,
 };
 use std::collections::BTreeSet;
 
 impl Statement {
     /// Adds the three parameters with which every fenced operation starts.
-    fn fenced(self, repository: RepositoryId, fence: Option<&Fence>) -> Self {
+    pub(super) fn fenced(self, repository: RepositoryId, fence: Option<&Fence>) -> Self {
         self.bigint(repository.0)
             .optional_bigint(fence.map(|fence| fence.epoch.to_i64()))
             .optional_text(fence.map(|fence| fence.primary.as_str()))
@@ -242,6 +243,10 @@ impl RepositoryStore for PostgresStore {
             .optional_integer(change.priority)
             .optional_bool(change.draining);
         Box::pin(async move { self.write(StoreOp::StorageUpdate, call).await.map(drop) })
+    }
+
+    fn placement_store(&self) -> Option<&dyn PlacementStore> {
+        Some(self)
     }
 
     fn replication_store(&self) -> Option<&dyn ReplicationStore> {

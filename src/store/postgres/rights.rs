@@ -23,6 +23,8 @@ WITH known (name, rights) AS (VALUES
     ('replications', 'SELECT,INSERT,UPDATE,DELETE'), ('vote_reasons', 'SELECT,INSERT,UPDATE,DELETE'),
     ('cluster_events', 'SELECT,INSERT,UPDATE,DELETE'), ('cluster_labels', 'SELECT,INSERT,UPDATE,DELETE'),
     ('repository_changes', 'SELECT,INSERT,UPDATE,DELETE'), ('write_demands', 'SELECT,INSERT,UPDATE,DELETE'),
+    ('stored_nodes', 'SELECT,INSERT,UPDATE'), ('placement_settings', 'SELECT,INSERT,UPDATE'), ('mover', 'SELECT,INSERT,UPDATE'),
+    ('moves', 'SELECT,INSERT,UPDATE,DELETE'), ('deletions', 'SELECT,INSERT,UPDATE,DELETE'),
     ('operations', 'SELECT,INSERT,UPDATE,DELETE'), ('pauses', 'SELECT,INSERT,UPDATE,DELETE'), ('later_migrations', 'SELECT,INSERT,DELETE'), ('node_status_id_seq', 'SELECT,USAGE'),
     ('shard_primaries_id_seq', 'SELECT,USAGE'), ('repositories_repository_id_seq', 'SELECT,USAGE'),
     ('replication_queue_id_seq', 'SELECT,USAGE')

@@ -26,6 +26,7 @@ mod listener;
 mod listing;
 mod migrations;
 mod operations;
+mod placement;
 mod query;
 mod replication;
 mod repositories;

@@ -20,6 +20,7 @@ use crate::{
         Acknowledged, Answer, AppliedWrite, Created, Deleted, NewRepository, Outcome, Refused, ReplicationStore,
         RepositoryPage, RepositoryStore, StorageChange, StoreOp, WriteResult,
         commit_rules::{Precondition, Repository, repository_edits},
+        placement::PlacementStore,
     },
 };
 use diesel::SqliteConnection;
@@ -89,7 +90,7 @@ pub(super) fn create(connection: &mut SqliteConnection, new: &NewRepository) -> 
     Ok(Outcome::Done(Created { repository, epoch }))
 }
 
-fn delete(
+pub(super) fn delete(
     connection: &mut SqliteConnection,
     id: RepositoryId,
     precondition: &Precondition,
@@ -256,6 +257,10 @@ impl RepositoryStore for SqliteStore {
     fn storage_update<'a>(&'a self, node: &'a NodeId, change: StorageChange) -> Answer<'a, ()> {
         let node = node.clone();
         self.write(StoreOp::StorageUpdate, move |connection| update_storage(connection, &node, change))
+    }
+
+    fn placement_store(&self) -> Option<&dyn PlacementStore> {
+        Some(self)
     }
 
     fn replication_store(&self) -> Option<&dyn ReplicationStore> {

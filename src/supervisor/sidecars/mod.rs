@@ -15,15 +15,17 @@ use crate::{
         election::{ElectionFacts, Target},
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
         quorum::WriteQuorum,
-        sidecar::{Claim, Command, Report, Route},
+        sidecar::{Claim, Command, Report, Route, ToSidecar},
     },
 };
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
 
 /// Maximum time for a verification, whose digests read all data of a repository.
 const VERIFICATION_MAX: Duration = Duration::from_secs(1_800);
+/// Maximum time for a sidecar to list the sizes of its repositories. A rebuild waits for it.
+const MEASUREMENT_MAX: Duration = Duration::from_secs(20);
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Whether this node is a [sidecar](https://docs.rs/quorate-sidecar). Known from its first health check on, also while it is down.
@@ -118,12 +120,44 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     pub(super) async fn command(&self, of: &ElectionFacts, at: &Storage, command: Command) -> Result<(), Error> {
-        let node = NodeId::new(of.virtual_storage.clone(), at.clone());
-        if !self.is_sidecar(&node) {
+        self.command_at(&NodeId::new(of.virtual_storage.clone(), at.clone()), of.relative_path.as_str(), command).await
+    }
+
+    pub(super) async fn command_at(&self, node: &NodeId, path: &str, command: Command) -> Result<(), Error> {
+        if !self.is_sidecar(node) {
             return Err(Error::Unsupported("this needs a node that is a sidecar"));
         }
-        let done = self.inner.sidecars.command(&node, of.relative_path.as_str(), command).await;
-        done.map_err(|why| Error::Sidecar { storage: at.clone(), why })
+        let done =
+            self.inner.sidecars.request(node, |number| ToSidecar::Command(path.to_owned(), number, command)).await;
+        done.map(drop).map_err(|why| Error::Sidecar { storage: node.storage.clone(), why })
+    }
+
+    /// The sizes of a virtual storage's repositories, as its healthy nodes measure them now. Empty unless all of them can.
+    pub(super) async fn sizes(&self, of: &VirtualStorage) -> Result<BTreeMap<RepositoryId, u64>, Error> {
+        let (mut sizes, mut nodes) = (BTreeMap::<_, u64>::new(), self.quorum_healthy());
+        nodes.retain(|node| node.virtual_storage == *of);
+        if !nodes.iter().all(|node| self.is_sidecar(node)) {
+            return Ok(sizes);
+        }
+        let measure = async |node: NodeId| {
+            let measured = timeout(MEASUREMENT_MAX, self.inner.sidecars.request(&node, ToSidecar::Measure)).await;
+            let measured = measured.unwrap_or_else(|_| Err(format!("no response within {MEASUREMENT_MAX:?}")));
+            measured.map_err(|why| Error::Sidecar {
+                storage: node.storage,
+                why: format!("the sizes of its repositories: {why}"),
+            })
+        };
+        let mut measurements: FuturesUnordered<_> = nodes.into_iter().map(measure).collect();
+        while let Some(measured) = measurements.next().await {
+            let Some(measured) = measured? else { return Ok(BTreeMap::new()) };
+            for (repository, bytes) in measured {
+                let known = sizes.entry(repository).or_default();
+                *known = bytes.max(*known);
+            }
+            // A million take long enough to delay probes.
+            tokio::task::yield_now().await;
+        }
+        Ok(sizes)
     }
 
     /// The route that the strictest router would send.

@@ -5,7 +5,7 @@ use crate::{
     rules::{
         backoff::Backoff,
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
-        sidecar::{Command, FromSidecar, Hello, Order, Reply, Report, Request, ToSidecar},
+        sidecar::{FromSidecar, Hello, Order, Reply, Report, Request, ToSidecar, Usage},
     },
     supervisor::{Supervisor, WeakSupervisor},
     telemetry,
@@ -36,6 +36,9 @@ const REQUESTS_MAX: usize = 256;
 const QUEUE_MAX: usize = 4_096;
 const NOT_CONNECTED: &str = "this supervisor has no connection to it";
 
+/// What a measurement returns. `None`: the service knows no sizes, or it was a command.
+type Sizes = Option<Vec<(RepositoryId, u64)>>;
+
 /// The configured sidecars.
 #[derive(Default)]
 pub(in crate::supervisor) struct Streams(Mutex<BTreeMap<VirtualStorage, BTreeMap<NodeId, Sidecar>>>);
@@ -43,7 +46,8 @@ pub(in crate::supervisor) struct Streams(Mutex<BTreeMap<VirtualStorage, BTreeMap
 struct Sidecar {
     /// `None` between two streams.
     outgoing: Option<mpsc::Sender<ToSidecar>>,
-    commands: BTreeMap<u64, oneshot::Sender<Result<(), String>>>,
+    /// Each with the sizes that have arrived for it.
+    commands: BTreeMap<u64, (oneshot::Sender<Result<Sizes, String>>, Sizes)>,
     last_command: u64,
     report: Result<Report, String>,
 }
@@ -97,13 +101,18 @@ impl Streams {
         self.with(node, |sidecar| sidecar.send(ToSidecar::Order(path.to_owned(), order)));
     }
 
-    /// Has no deadline, and ends with the stream.
-    pub(super) async fn command(&self, node: &NodeId, path: &str, command: Command) -> Result<(), String> {
+    /// By its last report.
+    pub(in crate::supervisor) fn usage(&self, node: &NodeId) -> Usage {
+        self.with(node, |sidecar| Some(sidecar.report.as_ref().ok()?.usage)).unwrap_or_default()
+    }
+
+    /// Sends the message for a number, and waits until that is done. Has no deadline, and ends with the stream.
+    pub(super) async fn request(&self, node: &NodeId, message: impl FnOnce(u64) -> ToSidecar) -> Result<Sizes, String> {
         let (sender, done) = oneshot::channel();
         let number = self.with(node, |sidecar| {
             sidecar.last_command = sidecar.last_command.wrapping_add(1);
-            sidecar.send(ToSidecar::Command(path.to_owned(), sidecar.last_command, command))?;
-            sidecar.commands.insert(sidecar.last_command, sender);
+            sidecar.send(message(sidecar.last_command))?;
+            sidecar.commands.insert(sidecar.last_command, (sender, None));
             Some(sidecar.last_command)
         });
         let _awaited = Awaited(self, node, number.ok_or(NOT_CONNECTED)?);
@@ -212,7 +221,15 @@ impl<C: Clone + Send + Sync + 'static> Control<C> {
                     match message.ok_or("it has closed the control stream")?? {
                         FromSidecar::Request(path, request) => requests.push(self.respond(path, request)),
                         FromSidecar::Done(number, result) => {
-                            self.streams.with(id, |sidecar| sidecar.commands.remove(&number)?.send(result).ok());
+                            self.streams.with(id, |sidecar| {
+                                let (sender, sizes) = sidecar.commands.remove(&number)?;
+                                sender.send(result.map(|()| sizes)).ok()
+                            });
+                        }
+                        FromSidecar::Sizes(number, more) => {
+                            self.streams.with(id, |sidecar| {
+                                sidecar.commands.get_mut(&number).map(|(_, sizes)| sizes.get_or_insert_default().extend(more))
+                            });
                         }
                         FromSidecar::Report(report) => {
                             self.supervisor()?.inner.meter.sidecar(id, Some(&report.totals));

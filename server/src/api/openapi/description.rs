@@ -3,6 +3,9 @@
 use super::{Kind, Parameter, ROUTES, Route, schemas};
 use serde_json::{Value, json};
 
+/// The types with one kind for each operation.
+pub(super) const OPERATIONS: [&str; 3] = ["Operation", "PlacementOperation", "ZoneOperation"];
+
 fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
@@ -11,7 +14,7 @@ fn reference(name: &str) -> Value {
 pub(super) fn whole() -> Value {
     let mut document = schemas();
     let types = &mut document["components"]["schemas"];
-    ["Operation", "ZoneOperation"].iter().for_each(|of| name_operations(of, types));
+    OPERATIONS.iter().for_each(|of| name_operations(of, types));
     for (name, of) in [("Changes", "Change"), ("PrimaryChanges", "PrimaryChange")] {
         types[name] = json!({ "type": "array", "items": reference(of) });
     }

@@ -1,6 +1,6 @@
 //! The description in the form of the lists that each release stores, which later versions are compared with.
 
-use super::description::whole;
+use super::description::{OPERATIONS, whole};
 use serde_json::{Value, json};
 
 /// The description with answers and operations in place instead of by name, and with parameters as text, as they are in
@@ -28,7 +28,7 @@ pub fn describe() -> Value {
 /// Replaces references to types that only generated clients need by name.
 fn put_in_place(value: &mut Value, types: &Value) {
     let name = value["$ref"].as_str().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
-    let is_kind = name.ends_with("Operation") && !["Operation", "ZoneOperation"].contains(&name);
+    let is_kind = name.ends_with("Operation") && !OPERATIONS.contains(&name);
     if is_kind || name.ends_with("Answer") || ["Changes", "History", "PrimaryChanges"].contains(&name) {
         *value = types[name].clone();
     }

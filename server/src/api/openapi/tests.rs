@@ -48,9 +48,11 @@ fn each_request_keeps_the_name_of_its_function() {
     names.sort_unstable();
     let released = [
         "acknowledgeWrite",
+        "changePlacement",
         "changeZone",
         "explainRepository",
         "getHistory",
+        "getMoves",
         "getNode",
         "getOverview",
         "getPrimary",

@@ -4,6 +4,7 @@ pub(super) mod add;
 pub(super) mod copied;
 pub(super) mod import;
 pub(super) mod list;
+pub(super) mod move_replica;
 pub(super) mod outdated;
 pub(super) mod remove;
 pub(super) mod remove_replica;

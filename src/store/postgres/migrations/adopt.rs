@@ -33,18 +33,22 @@ CREATE TRIGGER notify_on_delete AFTER DELETE ON storage_repositories
     FOR EACH STATEMENT EXECUTE FUNCTION notify_on_change();";
 
 /// Tables and sequences that later migrations add and Praefect does not have.
-pub(super) const OURS: [&str; 21] = [
+pub(super) const OURS: [&str; 26] = [
     "changes",
     "cluster_events",
     "cluster_labels",
     "decisions",
+    "deletions",
     "epoch_logs",
     "eras",
     "incarnations",
     "later_migrations",
+    "mover",
+    "moves",
     "operations",
     "pauses",
     "pending_facts",
+    "placement_settings",
     "primary_changes",
     "primary_epochs",
     "replications",
@@ -52,6 +56,7 @@ pub(super) const OURS: [&str; 21] = [
     "settings",
     "shard_changes",
     "storages",
+    "stored_nodes",
     "supervisors",
     "vote_reasons",
     "write_demands",

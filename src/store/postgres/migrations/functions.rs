@@ -6,7 +6,7 @@
 //! name, parameters and result.
 
 /// Raised with every change of the text, as a test of this module demands.
-pub(super) const VERSION: i64 = 7;
+pub(super) const VERSION: i64 = 8;
 
 macro_rules! files {
     ($($name:literal),+) => {
@@ -14,8 +14,9 @@ macro_rules! files {
     };
 }
 /// In any order, because the server does not check bodies while they are created.
-const FILES: [(&str, &str); 17] = files![
+const FILES: [(&str, &str); 19] = files![
     "changes",
+    "deletions",
     "elections",
     "eras",
     "events",
@@ -23,6 +24,7 @@ const FILES: [(&str, &str); 17] = files![
     "generations",
     "import",
     "lost_data",
+    "moves",
     "praefect",
     "primaries",
     "removed",

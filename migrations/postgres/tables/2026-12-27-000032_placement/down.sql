@@ -1,0 +1,1 @@
+DROP TABLE stored_nodes, placement_settings, mover, moves, deletions;

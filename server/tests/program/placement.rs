@@ -1,0 +1,104 @@
+//! Nodes join and leave a cluster of real processes, and replicas move.
+
+use crate::{
+    process::{Cluster, PROGRAM, until},
+    sidecars::{self, Client, PATH, Process, data, dev},
+};
+use std::{
+    fs,
+    net::TcpListener,
+    process::{Command, Stdio},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    thread,
+};
+
+/// Returns what a change has printed.
+fn change(cluster: &Cluster, expected: i32, arguments: &[&str]) -> String {
+    let (code, said, errors) = cluster.ask(&[arguments, &["--yes", "--reason=a test"]].concat());
+    assert_eq!(code, expected, "{arguments:?}: {said}{errors}");
+    said + &errors
+}
+
+/// Starts the node g4, and returns its address. The disk may be full of other things, and each repository gets three replicas.
+fn fourth(cluster: &Cluster, arguments: &[&str]) -> (Process, String) {
+    change(cluster, 0, &["settings", "watermark=100", "rebuild_delay=1s"]);
+    change(cluster, 0, &["replication-factor", "--all", "--copies=3"]);
+    let (listen, folder) =
+        (TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap(), cluster.folder().join("g4"));
+    fs::create_dir(&folder).unwrap();
+    let mut command = Command::new(PROGRAM);
+    command.args(["with-parent", "--", PROGRAM]).env("QUORATE_SERVER", cluster.servers()).current_dir(folder);
+    command.args(arguments.iter().map(|word| word.replace("LISTEN", &listen.to_string())));
+    (Process(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()), format!("tcp://{listen}"))
+}
+
+fn says(cluster: &Cluster, command: &str, text: &str) {
+    until(text, || cluster.ask(&[command]).1.contains(text));
+}
+
+#[test]
+fn a_sidecar_joins_and_another_is_retired_without_a_failed_call() {
+    let (cluster, written, has_ended) = (sidecars::cluster(&[]), AtomicUsize::new(0), AtomicBool::new(false));
+    assert!(change(&cluster, 4, &["decommission", "g1"]).contains("too few nodes"));
+    let service = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let sidecar =
+        ["sidecar", "--join", "--name=g4", "--listen=LISTEN", "--data=quorate", &format!("--service=tcp://{service}")];
+    let service = ["--", PROGRAM, "storage", "--plain", "--name=g4", "--data=.", &format!("--listen={service}")];
+    let _node = fourth(&cluster, &[&sidecar[..], &service].concat());
+    says(&cluster, "status", "4 of 4 healthy");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            let client = Client::of(&cluster, 1);
+            while !has_ended.load(Relaxed) {
+                client.put(&written.fetch_add(1, Relaxed).to_string(), &[]).unwrap();
+            }
+        });
+        let ended = scope.spawn(|| change(&cluster, 0, &["decommission", "g1"])).join();
+        has_ended.store(true, Relaxed);
+        assert!(ended.unwrap().contains("g1 can be switched off"));
+    });
+    assert_eq!(data(&cluster, "g1"), "");
+    dev(&cluster, "kill", "g1");
+    change(&cluster, 0, &["remove-node", "g1"]);
+    says(&cluster, "status", "3 of 3 healthy");
+    until("all have the same data", || ["g2", "g3"].iter().all(|node| data(&cluster, node) == data(&cluster, "g4")));
+    let data = data(&cluster, "g4");
+    (0..written.into_inner()).for_each(|key| assert_eq!(data.matches(&format!("<{key}>")).count(), 1, "{key}"));
+}
+
+#[test]
+fn the_replicas_of_a_dead_library_node_are_rebuilt_and_can_move_back() {
+    let cluster = Cluster::start_with(&["--library"]);
+    let (_node, address) = fourth(&cluster, &["storage", "--name=g4", "--listen=LISTEN", "--data=."]);
+    change(&cluster, 0, &["add-node", "g4", &address]);
+    says(&cluster, "status", "4 of 4 healthy");
+    assert!(cluster.kill_node("g3"));
+    until("the first repository has left g3", || {
+        let said = cluster.ask(&["explain", "group/busy.git", "-o", "json"]).1;
+        let explained: serde_json::Value = serde_json::from_str(&said).unwrap();
+        explained["data"]["replicas"].as_array().is_some_and(|all| all.iter().all(|one| one["storage"] != "g3"))
+    });
+    // The other thousand need not follow.
+    change(&cluster, 0, &["settings", "rebuild=false"]);
+    dev(&cluster, "restart", "g3");
+    says(&cluster, "status", "4 of 4 healthy");
+    change(&cluster, 0, &["repo", "move", "group/busy.git", "--from=g1", "--to=g3", "--wait-timeout=2m"]);
+    for node in ["g3", "g4"] {
+        until("it becomes primary", || cluster.ask(&["switchover", "group/busy.git", "--to", node, "--yes"]).0 == 0);
+        let (code, said, errors) = cluster.run(&["dev", "writes"]);
+        assert!(code == 0 && said.contains(" 0 lost"), "{node}: {said}{errors}");
+    }
+}
+
+#[test]
+fn erased_data_is_deleted_by_a_node_that_was_down() {
+    let (cluster, erase) = (sidecars::cluster(&[]), ["repo", "remove", PATH, "--data"]);
+    dev(&cluster, "kill", "g3");
+    change(&cluster, 0, &[&erase[..], &["--no-wait"]].concat());
+    says(&cluster, "moves", &format!("g3 still has the data of {PATH}: the node is down"));
+    assert!(Client::of(&cluster, 0).put("early", &[]).is_err());
+    dev(&cluster, "restart", "g3");
+    assert!(change(&cluster, 0, &erase).contains("No deletion is pending on any node"));
+    assert_eq!(["g1", "g2", "g3"].map(|node| data(&cluster, node)), ["", "", ""]);
+    Client::of(&cluster, 0).put("next", &[]).unwrap();
+}

@@ -1,0 +1,76 @@
+//! How full the node is, for placement: the sizes of its repositories, as the service tells them, and its disk.
+
+use super::Node;
+use crate::Snapshots;
+use futures_util::{TryStreamExt as _, future::ready};
+use quorate::rules::{ids::RepositoryId, placement::Space, sidecar::Usage};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+
+/// The pause between two measurements, unless they would take more than a hundredth of the time.
+const INTERVAL: Duration = Duration::from_secs(10);
+const MEASUREMENT_MAX: Duration = Duration::from_secs(60);
+/// The number of sizes in one message.
+const PART: usize = 10_000;
+
+pub(super) struct Meter {
+    pub(super) snapshots: Arc<dyn Snapshots>,
+    /// `None` in a simulation.
+    pub(super) directory: Option<PathBuf>,
+    pub(super) last: watch::Sender<Usage>,
+}
+
+/// As `df` counts: blocks that are reserved for root are not there.
+fn space(directory: &Path) -> Option<Space> {
+    let disk = rustix::fs::statvfs(directory).ok()?;
+    let used = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize);
+    Some(Space { used, capacity: used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize)) })
+        .filter(|space| space.capacity > 0)
+}
+
+impl Meter {
+    async fn measure_disk(&self) {
+        let Some(directory) = self.directory.clone() else { return };
+        let space = quorate::elsewhere(move || space(&directory)).await.ok().flatten();
+        self.last.send_modify(|usage| usage.space = space);
+    }
+}
+
+/// Keeps the totals of the reports up to date.
+pub(super) async fn watch(node: Arc<Node>) {
+    loop {
+        let (meter, began) = (&node.meter, Instant::now());
+        meter.measure_disk().await;
+        let sum = meter.snapshots.sizes().try_fold(0, |sum: u64, (_, bytes)| ready(Ok(sum.saturating_add(bytes))));
+        let bytes = timeout(MEASUREMENT_MAX, sum).await.ok().and_then(Result::ok);
+        meter.last.send_modify(|usage| usage.bytes = bytes);
+        sleep(INTERVAL.max(began.elapsed().min(6 * INTERVAL / 10) * 100)).await;
+    }
+}
+
+/// Passes the sizes of the repositories that this node has served to `send`, in at least one part; in none if the service knows no sizes.
+pub(super) async fn measure(node: &Node, mut send: impl FnMut(Vec<(RepositoryId, u64)>)) -> io::Result<()> {
+    node.meter.measure_disk().await;
+    let (mut parts, mut sum) = (node.meter.snapshots.sizes().try_chunks(PART), 0_u64);
+    loop {
+        match parts.try_next().await.map_err(|failed| failed.1) {
+            Ok(Some(part)) => {
+                sum = part.iter().fold(sum, |sum, (_, bytes)| sum.saturating_add(*bytes));
+                send(node.engine.by_repository(part).await?);
+            }
+            Ok(None) => break send(Vec::new()),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(()),
+            Err(error) => return Err(error),
+        }
+    }
+    node.meter.last.send_modify(|usage| usage.bytes = Some(sum));
+    Ok(())
+}

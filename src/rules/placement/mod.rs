@@ -1,0 +1,153 @@
+//! Where replicas belong, and how one gets there (docs/concepts/placement.md).
+//!
+//! | file | decides |
+//! |---|---|
+//! | `plan` | which replicas move, and why |
+//! | `step` | what happens next in one move |
+//! | `throttle` | when the next move may start |
+//! | `settings` | what operators can change, and whether dead nodes are rebuilt now |
+
+mod plan;
+mod settings;
+mod step;
+mod throttle;
+
+#[doc(hidden)]
+pub use plan::{Goal, PlacementFacts, plan};
+pub use plan::{Obstacle, Plan, Unplaced};
+pub use settings::{PlacementSettings, RebuildHalt};
+pub use step::Delay;
+#[doc(hidden)]
+pub use step::{MovingRepository, Stage, Step, StoredMove, next_step};
+#[doc(hidden)]
+pub use throttle::Throttle;
+
+use super::ids::{RepositoryId, Storage, Zone};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Why a replica moves. The most urgent sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum MoveReason {
+    /// Its node has been down for longer than [`PlacementSettings::rebuild_delay`].
+    Rebuild,
+    /// It is the new replica of a move that was given up.
+    Rollback,
+    /// Its node is being decommissioned.
+    Decommission,
+    /// An operator asked for this move.
+    Operator,
+    /// The replication factor changes.
+    Factor,
+    /// Another zone has fewer replicas of the repository.
+    Zone,
+    /// Its node is filled beyond [`PlacementSettings::watermark`].
+    Watermark,
+    /// It is not assigned.
+    Surplus,
+    /// Its node has more than others.
+    Balance,
+}
+
+impl MoveReason {
+    /// The reasons of a rebalancing.
+    pub const REBALANCING: [Self; 4] = [Self::Zone, Self::Watermark, Self::Surplus, Self::Balance];
+    /// The reasons that follow from the state of the cluster. Such moves are planned again when it changes.
+    pub const AUTOMATIC: [Self; 6] =
+        [Self::Rebuild, Self::Decommission, Self::Zone, Self::Watermark, Self::Surplus, Self::Balance];
+
+    /// The name in the database and the API.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Rebuild => "rebuild",
+            Self::Rollback => "rollback",
+            Self::Decommission => "decommission",
+            Self::Operator => "operator",
+            Self::Factor => "factor",
+            Self::Zone => "zone",
+            Self::Watermark => "watermark",
+            Self::Surplus => "surplus",
+            Self::Balance => "balance",
+        }
+    }
+}
+
+/// A change of one replica. One without `from` and `to` only assigns a repository to the nodes that it is on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Move {
+    /// The repository.
+    pub repository: RepositoryId,
+    /// The storage that loses its replica. `None`: the repository gets one more.
+    pub from: Option<Storage>,
+    /// The storage that gets one. `None`: the repository gets one less.
+    pub to: Option<Storage>,
+    /// Why.
+    pub reason: MoveReason,
+    /// The size of the repository; 0 if no node reports it.
+    pub bytes: u64,
+    /// The number of assigned storages afterwards. A move that would leave fewer is given up.
+    pub copies: u32,
+}
+
+/// The disk of a node, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Space {
+    /// By repositories and everything else.
+    pub used: u64,
+    /// What is used, and what can still be.
+    pub capacity: u64,
+}
+
+impl Space {
+    /// The bytes that may be used under a watermark, in percent.
+    fn limit(self, watermark: u8) -> u64 {
+        (self.capacity / 100).saturating_mul(watermark.into())
+    }
+}
+
+/// What placement knows about a node. The default is one that is down.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeCondition {
+    /// All nodes without a zone count as one zone.
+    pub zone: Option<Zone>,
+    /// Whether it is among the supervisor's nodes. Another one may still be assigned.
+    pub is_configured: bool,
+    /// Whether the quorum considers it healthy.
+    pub is_up: bool,
+    /// Whether it is drained for maintenance.
+    pub is_draining: bool,
+    /// Whether its priority allows it to be a primary.
+    pub may_lead: bool,
+    /// Whether it is being decommissioned, or has been.
+    pub is_leaving: bool,
+    /// Whether it has been down, and not drained, for longer than [`PlacementSettings::rebuild_delay`].
+    pub is_dead: bool,
+    /// `None`: it does not report its disk.
+    pub space: Option<Space>,
+}
+
+impl NodeCondition {
+    /// Whether replicas are moved there.
+    #[must_use]
+    pub fn takes_replicas(&self) -> bool {
+        self.is_up && !self.is_draining && !self.is_leaving
+    }
+
+    /// Whether so many more bytes leave it within a watermark, in percent.
+    #[must_use]
+    pub fn has_room(&self, bytes: u64, watermark: u8) -> bool {
+        self.space.is_none_or(|space| space.used.saturating_add(bytes) <= space.limit(watermark))
+    }
+}
+
+/// The nodes of one virtual storage.
+pub type NodeConditions = BTreeMap<Storage, NodeCondition>;
+
+fn count(all: impl IntoIterator) -> u32 {
+    u32::try_from(all.into_iter().count()).unwrap_or(u32::MAX)
+}

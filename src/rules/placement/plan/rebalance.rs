@@ -1,0 +1,142 @@
+//! Spreads replicas over zones, takes them off full disks, and evens the nodes out.
+//!
+//! Each move lowers the first of these that it changes, so a rebalancing ends: the crowding of zones, the bytes beyond the watermark, and
+//! the sum of the squared loads.
+
+use super::layout::{Layout, Place, Repository};
+use crate::rules::placement::{MoveReason, NodeCondition};
+use std::{cmp::Reverse, collections::BTreeSet};
+
+/// Two nodes are even if their loads differ by at most the mean divided by this.
+const TOLERANCE: u64 = 20;
+
+/// Returns whether anything has moved.
+pub(super) fn moves(layout: &mut Layout) -> bool {
+    let (mut has_moved, has_zones) = (false, layout.nodes.iter().any(|node| node.zone > 0));
+    for position in 0..layout.repositories.len() {
+        while let Some((from, to, reason)) =
+            layout.repositories.get(position).and_then(|of| misplaced(layout, of, has_zones))
+        {
+            layout.apply(position, Some(from), Some(to), reason);
+            has_moved = true;
+        }
+    }
+    let mut loads = Loads::new(layout);
+    // First straight to the mean. Only then between any two nodes, which zones and full disks can make necessary.
+    for aims_at_mean in [true, false] {
+        while loads.round(layout, aims_at_mean) {
+            has_moved = true;
+        }
+    }
+    has_moved
+}
+
+/// A repository with a replica on a node that is down or drained has enough to cope with.
+fn may_move(layout: &Layout, repository: &Repository) -> bool {
+    let is_settled = repository.hosts.iter().all(|host| layout.is(*host, NodeCondition::takes_replicas));
+    is_settled && repository.has_source && !repository.is_everywhere
+}
+
+/// A replica in a crowded zone or on a full disk, and a better place.
+fn misplaced(layout: &Layout, repository: &Repository, has_zones: bool) -> Option<(Place, Place, MoveReason)> {
+    let better = |from: Place| {
+        let crowd = layout.beside(repository, from, Some(from));
+        let is_full = repository.bytes > 0 && !layout.is(from, |node| node.has_room(0, layout.watermark));
+        if !is_full && (crowd == 0 || !has_zones) {
+            return None;
+        }
+        let to = layout.best_target(repository, Some(from))?;
+        let there = layout.beside(repository, to, Some(from));
+        let reason = (there < crowd).then_some(MoveReason::Zone);
+        Some((from, to, reason.or((is_full && there == crowd).then_some(MoveReason::Watermark))?))
+    };
+    let hosts = repository.hosts.iter().filter(|_| may_move(layout, repository));
+    hosts.filter_map(|from| better(*from)).min_by_key(|(from, _, reason)| (*reason, Reverse(layout.load(*from))))
+}
+
+/// The nodes that take part, and the repositories that each can give away.
+struct Loads {
+    places: Vec<Place>,
+    mean: u64,
+    /// By place: positions of repositories, so the largest first if sorted.
+    replicas: Vec<Vec<usize>>,
+}
+
+impl Loads {
+    fn new(layout: &Layout) -> Self {
+        let places: Vec<Place> =
+            (0..layout.nodes.len()).filter(|place| layout.is(*place, NodeCondition::takes_replicas)).collect();
+        let sum = places.iter().fold(0, |sum: u64, place| sum.saturating_add(layout.load(*place)));
+        let mean = u64::try_from(places.len()).ok().and_then(|nodes| sum.checked_div(nodes)).unwrap_or(0);
+        let mut replicas = vec![Vec::new(); layout.nodes.len()];
+        for (position, repository) in layout.repositories.iter().enumerate().filter(|(_, of)| may_move(layout, of)) {
+            for host in &repository.hosts {
+                replicas.get_mut(*host).into_iter().for_each(|list| list.push(position));
+            }
+        }
+        Self { places, mean, replicas }
+    }
+
+    /// Each node, from the fullest on, gives to the emptiest ones. Returns whether anything has moved.
+    fn round(&mut self, layout: &mut Layout, aims_at_mean: bool) -> bool {
+        let (mut has_moved, mut sources) = (false, self.places.clone());
+        sources.sort_by_key(|place| Reverse(layout.load(*place)));
+        for from in sources {
+            let (mut targets, mut closed_zones) = (self.places.clone(), BTreeSet::new());
+            targets.sort_by_key(|place| layout.load(*place));
+            for to in targets {
+                let (high, low) = (layout.load(from), layout.load(to));
+                let gap = high.saturating_sub(low);
+                let to_mean = high.saturating_sub(self.mean).min(self.mean.saturating_sub(low));
+                let amount = if aims_at_mean { to_mean } else { gap / 2 };
+                if gap <= self.mean / TOLERANCE || amount == 0 || closed_zones.contains(&layout.zone(to)) {
+                    continue;
+                }
+                match self.transfer(layout, (from, to), amount, !aims_at_mean) {
+                    Some(moved) => has_moved |= moved,
+                    None => _ = closed_zones.insert(layout.zone(to)),
+                }
+            }
+        }
+        has_moved
+    }
+
+    /// Moves the largest replicas that fit into `amount`. If none does and it `may_overshoot`, moves the smallest one that is worth it.
+    /// `None`: no replica may go to the target's zone.
+    fn transfer(
+        &mut self,
+        layout: &mut Layout,
+        (from, to): (Place, Place),
+        amount: u64,
+        may_overshoot: bool,
+    ) -> Option<bool> {
+        let mut own = std::mem::take(self.replicas.get_mut(from)?);
+        own.sort_unstable();
+        let (mut left, mut moved, mut smallest, mut is_open) = (amount, Vec::new(), None, false);
+        for position in &own {
+            let Some(repository) = layout.repositories.get(*position) else { continue };
+            if layout.beside(repository, to, Some(from)) > layout.beside(repository, from, Some(from)) {
+                continue;
+            }
+            is_open = true;
+            if repository.hosts.contains(&to) || !layout.has_room(to, repository) {
+                continue;
+            }
+            if let Some(rest) = left.checked_sub(repository.weight()) {
+                left = rest;
+                layout.apply(*position, Some(from), Some(to), MoveReason::Balance);
+                moved.push(*position);
+            } else if repository.weight() <= amount.saturating_add(amount / 2) {
+                smallest = Some(*position);
+            }
+        }
+        if let Some(position) = smallest.filter(|_| may_overshoot && moved.is_empty()) {
+            layout.apply(position, Some(from), Some(to), MoveReason::Balance);
+            moved.push(position);
+        }
+        own.retain(|position| moved.binary_search(position).is_err());
+        *self.replicas.get_mut(from)? = own;
+        self.replicas.get_mut(to)?.extend(&moved);
+        is_open.then_some(!moved.is_empty())
+    }
+}

@@ -1,0 +1,172 @@
+//! Plans of placement, applied on paper.
+
+use crate::{config, scene::storage};
+use proptest::{
+    collection::{btree_set, vec},
+    prelude::*,
+};
+use quorate::rules::{
+    ids::{RepositoryId, Storage},
+    inspection::RepositoryState,
+    placement::{Goal, Move, MoveReason, NodeCondition, NodeConditions, PlacementFacts, Plan, Space, plan},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+const WATERMARK: u8 = 85;
+const ALL: Goal<'_> = Goal { rebuild: true, rebalance: true, factor: None };
+
+#[derive(Debug, Clone)]
+struct Cluster {
+    nodes: NodeConditions,
+    hosts: BTreeMap<RepositoryId, BTreeSet<Storage>>,
+    sizes: BTreeMap<RepositoryId, u64>,
+}
+
+impl Cluster {
+    fn new(nodes: Vec<NodeCondition>, repositories: Vec<(BTreeSet<usize>, u64)>) -> Self {
+        let (count, ids) = (nodes.len(), || (1..).map(RepositoryId));
+        let hosts = |places: &BTreeSet<usize>| places.iter().map(|place| storage(place % count)).collect();
+        let mut cluster = Self {
+            nodes: (0..).map(storage).zip(nodes).collect(),
+            hosts: ids().zip(repositories.iter().map(|(places, _)| hosts(places))).collect(),
+            sizes: ids().zip(repositories.iter().map(|(_, bytes)| *bytes)).collect(),
+        };
+        cluster.measure();
+        cluster
+    }
+
+    fn bytes(&self, on: &Storage) -> u64 {
+        self.hosts.iter().filter(|(_, hosts)| hosts.contains(on)).map(|(id, _)| self.sizes[id]).sum()
+    }
+
+    fn measure(&mut self) {
+        let used: Vec<u64> = self.nodes.keys().map(|node| self.bytes(node)).collect();
+        for (node, used) in self.nodes.values_mut().zip(used) {
+            node.space = node.space.map(|space| Space { used, ..space });
+        }
+    }
+
+    fn plan(&self, goal: Goal<'_>) -> Plan {
+        let state = |hosts: &BTreeSet<Storage>| {
+            RepositoryState::new("v".parse().unwrap(), hosts.first().cloned(), hosts.clone(), BTreeSet::new())
+        };
+        let facts = PlacementFacts { nodes: &self.nodes, watermark: WATERMARK, sizes: &self.sizes, running: &[] };
+        plan(facts, goal, self.hosts.iter().map(|(id, hosts)| (*id, state(hosts))))
+    }
+
+    fn after(&self, plan: &Plan) -> Self {
+        let mut after = self.clone();
+        for Move { repository, from, to, copies, .. } in &plan.moves {
+            let hosts = after.hosts.get_mut(repository).unwrap();
+            assert!(to.iter().all(|to| self.nodes[to].takes_replicas() && hosts.insert(to.clone())), "{plan:?}");
+            assert!(from.iter().all(|from| hosts.remove(from)), "{plan:?}");
+            assert_eq!(hosts.len(), *copies as usize, "{plan:?}");
+        }
+        after.measure();
+        after
+    }
+
+    /// The number of zones in which a repository is on a node that is up.
+    fn zones(&self, id: RepositoryId) -> usize {
+        let nodes = self.hosts[&id].iter().map(|host| &self.nodes[host]);
+        nodes.filter(|node| node.is_up).map(|node| &node.zone).collect::<BTreeSet<_>>().len()
+    }
+}
+
+fn healthy() -> NodeCondition {
+    let mut node = NodeCondition::default();
+    (node.is_configured, node.is_up, node.may_lead) = (true, true, true);
+    node
+}
+
+fn node() -> impl Strategy<Value = NodeCondition> {
+    (0..3, 0..12, proptest::option::of(1_000_000_u64..12_000_000)).prop_map(|(zone, trouble, capacity)| {
+        let mut node = healthy();
+        node.zone = Some(format!("z{zone}").parse().unwrap());
+        node.space = capacity.map(|capacity| Space { used: 0, capacity });
+        (node.is_up, node.is_dead) = (trouble > 1, trouble == 0);
+        (node.is_draining, node.is_leaving) = (trouble == 2, trouble == 3);
+        node
+    })
+}
+
+fn cluster() -> impl Strategy<Value = Cluster> {
+    let repository = (btree_set(0_usize..8, 1..4), prop_oneof![Just(0), 0_u64..1_000_000]);
+    (vec(node(), 2..9), vec(repository, 0..40)).prop_map(|(nodes, repositories)| Cluster::new(nodes, repositories))
+}
+
+#[test]
+fn a_leaving_replica_stays_in_a_zone_whose_other_one_is_down() {
+    let mut nodes = vec![healthy(); 5];
+    for (node, zone) in nodes.iter_mut().zip(["a", "a", "b", "b", "a"]) {
+        node.zone = zone.parse().ok();
+    }
+    (nodes[0].is_up, nodes[1].is_leaving) = (false, true);
+    let planned = Cluster::new(nodes, vec![([0, 1, 2].into(), 0)]).plan(Goal::default());
+    assert_eq!(planned.moves[0].to, Some(storage(4)));
+}
+
+proptest! {
+    #![proptest_config(config(512, "tests/properties/regressions/placement.txt"))]
+
+    #[test]
+    fn a_plan_on_the_result_of_a_plan_moves_nothing(before in cluster(), rebuild: bool, rebalance: bool) {
+        let goal = Goal { rebuild, rebalance, factor: None };
+        let planned = before.plan(goal);
+        prop_assert_eq!(&planned, &before.plan(goal));
+        prop_assert_eq!(before.after(&planned).plan(goal).moves, []);
+    }
+
+    #[test]
+    fn no_plan_costs_a_replica_or_a_zone_or_fills_a_disk(before in cluster()) {
+        let after = before.after(&before.plan(ALL));
+        for (id, hosts) in &before.hosts {
+            prop_assert_eq!(after.hosts[id].len(), hosts.len());
+            prop_assert!(after.zones(*id) >= before.zones(*id), "{id:?}");
+        }
+        for (name, node) in &after.nodes {
+            prop_assert!(node.has_room(0, WATERMARK) || after.bytes(name) <= before.bytes(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn each_replica_on_a_dead_or_leaving_node_moves_or_is_reported(before in cluster(), rebalance: bool) {
+        let planned = before.plan(Goal { rebalance, ..ALL });
+        let after = before.after(&planned);
+        let left = after.hosts.values().flatten().filter(|host| after.nodes[host].is_dead || after.nodes[host].is_leaving);
+        prop_assert_eq!(left.count() as u64, planned.unplaced);
+        let is_required = |one: &Move| matches!(one.reason, MoveReason::Rebuild | MoveReason::Decommission);
+        prop_assert!(rebalance || planned.moves.iter().all(is_required));
+        prop_assert!(planned.moves.is_sorted_by_key(|one| one.reason), "repairs go first");
+    }
+
+    #[test]
+    fn a_factor_is_reached_in_as_many_zones_as_there_are(mut before in cluster(), factor in 1_u32..4) {
+        for node in before.nodes.values_mut() {
+            let zone = node.zone.take();
+            *node = healthy();
+            node.zone = zone;
+        }
+        prop_assume!(factor as usize <= before.nodes.len());
+        let chosen = before.hosts.keys().copied().collect();
+        let after = before.after(&before.plan(Goal { factor: Some((&chosen, factor)), ..Goal::default() }));
+        let zones = before.nodes.values().map(|node| &node.zone).collect::<BTreeSet<_>>().len();
+        for (id, hosts) in &before.hosts {
+            let added = (factor as usize).saturating_sub(hosts.len());
+            prop_assert_eq!(after.hosts[id].len(), factor as usize);
+            prop_assert_eq!(after.zones(*id), (before.zones(*id) + added).min(zones).min(factor as usize));
+        }
+    }
+
+    #[test]
+    fn new_nodes_get_their_share_with_few_moves(sizes in vec(1_000_u64..1_000_000, 200..300), added in 1_usize..6) {
+        let repositories = sizes.into_iter().map(|bytes| ([0, 1, 2].into(), bytes)).collect();
+        let before = Cluster::new(vec![healthy(); 3 + added], repositories);
+        let planned = before.plan(ALL);
+        let (after, mean) = (before.after(&planned), 3 * before.sizes.values().sum::<u64>() / (3 + added as u64));
+        for name in after.nodes.keys() {
+            prop_assert!(after.bytes(name).abs_diff(mean) <= mean / 15, "{name}: {} of {mean}", after.bytes(name));
+        }
+        prop_assert!(planned.bytes() <= mean * added as u64 * 21 / 20);
+    }
+}
