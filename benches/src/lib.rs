@@ -8,6 +8,7 @@ pub mod bulk_failover;
 pub mod database;
 pub mod false_alarms;
 pub mod fleet;
+pub mod placement;
 pub mod primaries;
 pub mod process;
 pub mod proxy;

@@ -31,7 +31,7 @@ use std::{
 use tokio::sync::{oneshot, watch};
 
 /// Time limit of every step.
-const TIME_LIMIT: Duration = Duration::from_secs(300);
+pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(300);
 /// Duration of a transfer.
 const TRANSFER: Duration = Duration::from_millis(1);
 /// Pause between two lookups, so that they do not fill the processor themselves.
@@ -75,10 +75,6 @@ pub async fn run(order: Order) -> Result<Replicated> {
     returning.answers(Evidence::Hard(Hard::Refused));
     let arbiter = Arbiter::new();
     let supervisor = supervisor(&arbiter, &ground, &transport).await?;
-    let transfer = |_: Replication<u64>| async {
-        tokio::time::sleep(TRANSFER).await;
-        Ok::<_, TransferError>(())
-    };
     let replication = supervisor.start_replication(Arc::new(transfer), ReplicationOptions::default()).await?;
     let (mut progress, all) = (replication.progress(), u64::try_from(order.repositories)?);
     let waits = progress.wait_for(|now| now.queued.values().sum::<u64>() == all);
@@ -116,8 +112,17 @@ pub async fn run(order: Order) -> Result<Replicated> {
     Ok(Replicated { took, before: before.summary(), meanwhile: meanwhile.summary(), machine: machine() })
 }
 
+pub(crate) async fn transfer(_: Replication<u64>) -> std::result::Result<(), TransferError> {
+    tokio::time::sleep(TRANSFER).await;
+    Ok(())
+}
+
 /// Looks up random repositories in the database until it is stopped.
-async fn look_up(supervisor: Supervisor<u64>, repositories: usize, stopped: watch::Receiver<bool>) -> Result<Samples> {
+pub(crate) async fn look_up(
+    supervisor: Supervisor<u64>,
+    repositories: usize,
+    stopped: watch::Receiver<bool>,
+) -> Result<Samples> {
     let mut samples = Samples::default();
     while !*stopped.borrow() {
         let target = Target::Id(RepositoryId(i64::try_from(fastrand::usize(1..=repositories))?));
@@ -128,13 +133,15 @@ async fn look_up(supervisor: Supervisor<u64>, repositories: usize, stopped: watc
 }
 
 /// A supervisor on its own thread.
-async fn supervisor(
+pub(crate) async fn supervisor(
     arbiter: &Arbiter,
     ground: &BenchDatabase,
     transport: &ScriptedTransport,
 ) -> Result<Supervisor<u64>> {
     let mut config = Config::new(Profile::Default, "");
     config.name = Some("s1".parse()?);
+    // Each failover is then part of a lookup.
+    config.failover.settle_batch = 0;
     config.virtual_storages = cluster::scripted((1..=REPLICAS).map(|number| format!("g{number}")));
     let ports = Ports::new(ground.store(), transport.clone());
     let (answer, started) = oneshot::channel();

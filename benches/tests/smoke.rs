@@ -9,7 +9,7 @@ use quorate_benches::{
     database::{Elections, Kind},
     false_alarms::{Model, simulate},
     fleet::{self, Order},
-    proxy, replica_reads, replication,
+    placement, proxy, replica_reads, replication,
     rounds::{self, Story},
     scale::Pair,
 };
@@ -126,6 +126,16 @@ async fn a_returned_node_gets_all_that_it_missed() {
         let run = replication::run(order).await.unwrap();
         assert!(run.before.count > 0 && run.meanwhile.count > 0 && run.took < Duration::from_secs(60), "{run:?}");
     }
+}
+
+#[actix_rt::test]
+async fn a_dead_node_is_rebuilt_while_lookups_and_failovers_are_measured() {
+    for database in Kind::ALL {
+        let order = replication::Order { database, repositories: 200, before: Duration::from_millis(300) };
+        let run = placement::rebuild(order).await.unwrap();
+        assert!(run.lookups.iter().chain(&run.failovers).all(|summary| summary.count > 0), "{run:?}");
+    }
+    assert_eq!(placement::plan(1_000, 10).unwrap().map(|run| run.moves > 0), [false, true, true]);
 }
 
 /// With a threshold of one missed probe there must be false verdicts.
