@@ -18,6 +18,7 @@ from grpc_tools import protoc
 
 HERE = Path(__file__).resolve().parent
 NODES = ["g1", "g2", "g3"]
+LATER = ["g4", "g5", "g6"]
 TENANT = "tenant-7"
 
 
@@ -45,13 +46,13 @@ def generate(folder):
 
 
 class Cluster:
-    """Uses the ports from `port` to `port + 23`."""
+    """Uses the ports from `port` to `port + 26`."""
 
     def __init__(self, program, folder, port, commands):
         self.program, self.folder, self.port, self.commands = program, folder, port, commands
         self.processes = {}
         self.routers = [f"127.0.0.1:{port + 10 + i}" for i in (1, 2, 3)]
-        self.addresses = {node: f"127.0.0.1:{port + 20 + i}" for i, node in enumerate(NODES, 1)}
+        self.addresses = {node: f"127.0.0.1:{port + 20 + i}" for i, node in enumerate(NODES + LATER, 1)}
         self.authorization = "Bearer " + secrets.token_hex()
         self.environment = os.environ | {
             "PYTHONPATH": str(folder),
@@ -72,8 +73,8 @@ class Cluster:
         for node in NODES:
             self.start_node(node)
         token = (self.folder / "token").read_text()
-        nodes = (f'{{ storage = "{n}", address = "tcp://{a}", token = "{token}" }}' for n, a in self.addresses.items())
-        storage = f'[[virtual_storage]]\nname = "default"\nnode = [{", ".join(nodes)}]'
+        nodes = (f'{{ storage = "{n}", address = "tcp://{self.addresses[n]}", token = "{token}" }}' for n in NODES)
+        storage = f'[[virtual_storage]]\nname = "default"\ndefault_replication_factor = 3\nnode = [{", ".join(nodes)}]'
         for i, router in enumerate(self.routers, 1):
             config = self.folder / f"s{i}.toml"
             config.write_text(f"""
@@ -127,8 +128,8 @@ class Cluster:
         """The directory with both the service's data and the sidecar's log."""
         return self.folder / node / "disk"
 
-    def file(self, node):
-        return self.disk(node) / f"notes/{TENANT}.db"
+    def file(self, node, tenant=TENANT):
+        return self.disk(node) / f"notes/{tenant}.db"
 
     def sidecar_arguments(self, node):
         data, address = self.file(node).parent, f"unix://{self.folder / node}/notes.sock"
@@ -145,7 +146,8 @@ class Cluster:
             flags |= {c: f"{sys.executable} {HERE}/commands.py {c} {data}" for c in ("export", "remove", "digest")}
             flags["import"] = f"sh {self.folder}/import {data}"
             service.append("--no-snapshots")
-        return ["sidecar", *(f"--{key}={value}" for key, value in flags.items()), "--", *service]
+        join = ["--join"] if node in LATER else []
+        return ["sidecar", *join, *(f"--{key}={value}" for key, value in flags.items()), "--", *service]
 
     def start_node(self, node):
         self.disk(node).mkdir(parents=True, exist_ok=True)
@@ -165,13 +167,16 @@ class Cluster:
     def run(self, *arguments):
         return subprocess.run([self.program, *arguments], env=self.environment, capture_output=True, text=True)
 
-    def explain(self):
+    def get(self, path):
         """Ask the HTTP API, because a process for each poll would disturb the measurement."""
         with closing(http.client.HTTPConnection("localhost")) as connection:
             connection.sock = socket.socket(socket.AF_UNIX)
             connection.sock.connect(self.environment["QUORATE_SERVER"])
-            connection.request("GET", f"/api/v1/explain?path={TENANT}")
+            connection.request("GET", f"/api/v1/{path}")
             return json.load(connection.getresponse()).get("data", {})
+
+    def explain(self, tenant=TENANT):
+        return self.get(f"explain?path={tenant}")
 
     def primary(self):
         return self.explain()["primary"]
@@ -190,6 +195,6 @@ class Cluster:
         """The lines of `status` that name the node."""
         return [" ".join(line.split()) for line in self.run("status").stdout.splitlines() if node in line]
 
-    def query(self, node, statement):
-        with closing(sqlite3.connect(f"file:{self.file(node)}?mode=rw", uri=True, timeout=60)) as db, db:
+    def query(self, node, statement, tenant=TENANT):
+        with closing(sqlite3.connect(f"file:{self.file(node, tenant)}?mode=rw", uri=True, timeout=60)) as db, db:
             return db.execute(statement).fetchall()

@@ -34,7 +34,7 @@ def main() -> None:
                 while row := marshal.load(sys.stdin.buffer):  # Raises if the end mark is missing.
                     db.execute("INSERT INTO notes VALUES (?, ?, ?)", row)
             case "remove":
-                db.execute("DELETE FROM notes")
+                db.executescript("DELETE FROM notes; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
             case "digest":
                 digest = hashlib.sha256()
                 for piece in export(db):

@@ -313,7 +313,7 @@ def main():
     parser.add_argument("--megabytes", type=int, default=400, help="the tenant's size (%(default)s)")
     parser.add_argument("--upload", type=int, default=100, help="the upload's size in MB (%(default)s)")
     parser.add_argument("--outage", type=int, default=300, help="seconds without PostgreSQL (%(default)s)")
-    parser.add_argument("--port", type=int, default=26000, help="the first of 24 ports (%(default)s)")
+    parser.add_argument("--port", type=int, default=26000, help="the first of 27 ports (%(default)s)")
     parser.add_argument("--logs", type=Path, help="a directory to keep the logs in")
     given = parser.parse_intermixed_args()
     if unknown := set(given.drills) - set(Drills.NAMES):

@@ -34,7 +34,10 @@ def recorded_import(snapshots, requests, context):
     first = list(islice(requests, 1))  # A sidecar that starts sends none, to see whether the method exists.
     with (NODE / "imports").open("a") as file:
         file.write("\n" * len(first))
-    return restore(snapshots, chain(first, requests), context)
+    reply = restore(snapshots, chain(first, requests), context)
+    with (NODE / "imported").open("a") as file:
+        file.writelines(f"{request.path}\n" for request in first)
+    return reply
 
 
 service.Store.insert, service.stamp, service.Snapshots.Import = faulty_insert, faulty_stamp, recorded_import

@@ -107,7 +107,7 @@ class Notes(rpc.NotesServicer):
         return pb.Count(notes=self.store.clean(self.tenant(context), now_ms - KEEP_MS))
 
 
-class Snapshots(Store, snap_rpc.SnapshotsServicer):
+class Snapshots(Store, snap_rpc.SnapshotsServicer, snap_rpc.SizesServicer):
     """What the sidecar calls, unless it has commands."""
 
     def Export(self, request: snap.ExportRequest, context: grpc.ServicerContext) -> Iterator[snap.ExportReply]:
@@ -130,11 +130,19 @@ class Snapshots(Store, snap_rpc.SnapshotsServicer):
 
     def Remove(self, request: snap.RemoveRequest, context: grpc.ServicerContext) -> snap.RemoveReply:
         self.clean(request.path, 2**63 - 1)
+        with self.transaction(request.path) as db:
+            db.executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")  # Deleted rows stay in the file otherwise.
         return snap.RemoveReply()
 
     def Digest(self, request: snap.DigestRequest, context: grpc.ServicerContext) -> snap.DigestReply:
         rows = (sha256(row.data).digest() for row in self.Export(snap.ExportRequest(path=request.path), context))
         return snap.DigestReply(digest=sha256(b"".join(rows)).digest())
+
+    def List(self, request: snap.ListRequest, context: grpc.ServicerContext) -> Iterator[snap.RepositorySize]:
+        for file in self.folder.glob("*.db"):
+            with closing(self.connect(file.stem)) as db:
+                [(size,)] = db.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size")
+            yield snap.RepositorySize(path=file.stem, bytes=size)
 
 
 class Auth(grpc.ServerInterceptor):
@@ -160,7 +168,9 @@ def main() -> None:
     server = grpc.server(ThreadPoolExecutor(32), interceptors=[Auth()], options=[("grpc.so_reuseport", 0)])
     rpc.add_NotesServicer_to_server(notes, server)
     if not given.no_snapshots:
-        snap_rpc.add_SnapshotsServicer_to_server(Snapshots(given.data), server)
+        snapshots = Snapshots(given.data)
+        snap_rpc.add_SnapshotsServicer_to_server(snapshots, server)
+        snap_rpc.add_SizesServicer_to_server(snapshots, server)
     server.add_insecure_port(given.listen)
     server.start()
     signal.sigwait(stops)

@@ -1,0 +1,213 @@
+#!/usr/bin/env python3
+"""Grow a cluster of the notes service from three nodes to six while clients write. Then one dies, and one is retired.
+
+Fails for failed calls, lost or duplicated writes, data that is left behind, uneven nodes and needless copies.
+"""
+
+import argparse
+import itertools
+import os
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from pathlib import Path
+
+import grpc
+
+from cluster import LATER, NODES, Cluster, Failure, generate, wait
+
+NOTE = 20_000  # The bytes of a note that only takes up room.
+WRITERS = 4
+RATE = 10  # Of each writer.
+
+
+class Clients:
+    """Write to random tenants through each router in turn, and read each note back. They never retry."""
+
+    def __init__(self, cluster, tenants):
+        import notes_pb2
+        import notes_pb2_grpc
+
+        self.pb, self.cluster, self.tenants = notes_pb2, cluster, tenants
+        self.stubs = [notes_pb2_grpc.NotesStub(grpc.insecure_channel(router)) for router in cluster.routers]
+        self.numbers, self.seconds, self.errors = itertools.count(), [], []
+        self.acknowledged = {tenant: [] for tenant in tenants}
+        self.ended = threading.Event()
+        self.threads = [threading.Thread(target=self.run, daemon=True) for _ in range(WRITERS)]
+
+    def options(self, tenant):
+        return {"metadata": [("x-tenant", tenant), ("authorization", self.cluster.authorization)], "timeout": 120}
+
+    def fill(self):
+        for tenant, notes in self.tenants.items():
+            batches = (self.pb.Batch(notes=[self.pb.Note(body=os.urandom(NOTE))]) for _ in range(notes))
+            self.stubs[0].Upload(batches, **self.options(tenant))
+
+    def run(self):
+        while not self.ended.wait(1 / RATE):
+            number, tenant, start = next(self.numbers), random.choice(list(self.tenants)), time.monotonic()
+            writer, reader = (self.stubs[(number + i) % len(self.stubs)] for i in (0, 1))
+            try:
+                note = writer.Insert(self.pb.Note(body=b"%d" % number), **self.options(tenant))
+                self.acknowledged[tenant].append((note.id, note.body))
+                reader.GetNote(note, **self.options(tenant))
+            except grpc.RpcError as error:
+                self.errors.append(f"{tenant}, {error.code().name}: {error.details()}")
+            self.seconds.append(time.monotonic() - start)
+
+
+class Growth:
+    """The steps of the drill."""
+
+    def __init__(self, cluster, clients):
+        self.cluster, self.clients, self.alive = cluster, clients, list(NODES)
+        self.necessary = 0
+
+    def do(self, *arguments):
+        done = self.cluster.run(*arguments, "--yes", "--reason=a drill")
+        if done.returncode:
+            raise Failure(f"`{' '.join(arguments)}` exits with {done.returncode}: {done.stdout}{done.stderr}")
+
+    def loads(self):
+        return {node["storage"]: node for node in self.cluster.get("moves").get("nodes", [])}
+
+    def rests(self):
+        now = self.cluster.get("moves")
+        deleting = (node["deletions"] for node in now.get("nodes", []) if node["storage"] in self.alive)
+        return now and not (now["running"] or now["waiting"] or any(deleting))
+
+    def large_notes(self, node, tenant):
+        if not self.cluster.file(node, tenant).exists():
+            return 0
+        return self.cluster.query(node, f"SELECT count(*) FROM notes WHERE length(body) = {NOTE}", tenant)[0][0]
+
+    def held(self, node):
+        """In MB, by the node's own files."""
+        return sum(self.large_notes(node, tenant) for tenant in self.clients.tenants) * NOTE / 1e6
+
+    def copied(self):
+        """In MB, by the imports that the services have seen."""
+        tenants = (tenant for file in self.cluster.folder.glob("g?/imported") for tenant in file.read_text().split())
+        return sum(self.clients.tenants[tenant] for tenant in tenants) * NOTE / 1e6
+
+    def measure(self, name, step):
+        """The step returns the least MB that can make the nodes even."""
+        start, before = time.monotonic(), self.copied()
+        self.clients.seconds.clear()
+        necessary = step()
+        self.necessary += necessary
+        self.do("rebalance")
+        took = time.monotonic() - start
+        wait("nothing moves", self.rests, 600)
+        copied, held = self.copied() - before, {node: self.held(node) for node in self.alive}
+        uneven = max(abs(one * len(held) / sum(held.values()) - 1) for one in held.values())
+        print(f"{name}: {took:.1f} s; {copied:.0f} MB copied, {copied / necessary:.2f} times what was necessary")
+        print(f"  MB: {', '.join(f'{node} {one:.0f}' for node, one in held.items())}; {uneven:.1%} from even")
+        print(f"  {len(self.clients.seconds)} writes and reads, longest {max(self.clients.seconds):.2f} s", flush=True)
+        if self.clients.errors or self.copied() > 1.2 * self.necessary or uneven > 0.1:
+            raise Failure(f"{name}: {Counter(self.clients.errors) or 'see the figures'}")
+
+    def grow(self):
+        share = sum(map(self.held, NODES)) * len(LATER) / len(NODES + LATER)
+        for node in LATER:
+            self.cluster.start_node(node)
+        self.alive += LATER
+        wait("they have joined", lambda: all(self.loads().get(node, {}).get("bytes") is not None for node in LATER))
+        wait("they are healthy", lambda: "6 of 6 healthy" in self.cluster.run("status").stdout)
+        self.do("rebalance", "--on")
+        return share
+
+    def die(self):
+        lost = self.held("g2")
+        for which in ("sidecar", "service"):
+            os.kill(self.cluster.pid("g2", which), signal.SIGKILL)
+        self.alive.remove("g2")
+        wait("its replicas are rebuilt", lambda: self.loads().get("g2", {}).get("replicas") == 0, 600)
+        return lost
+
+    def retire(self):
+        held = self.held("g1")
+        self.do("decommission", "g1")
+        if self.held("g1"):
+            raise Failure("g1 still has data")
+        self.cluster.stop_node("g1")
+        self.alive.remove("g1")
+        self.do("remove-node", "g1")
+        return held
+
+    def settle(self, tenant):
+        wait("all are in sync", lambda: self.cluster.explain(tenant).get("availability", {}).get("copies") == 3)
+
+    def check(self, tenant):
+        self.settle(tenant)
+        hosts = [node for node in self.alive if self.large_notes(node, tenant)]
+        for node in hosts:
+            rows = self.cluster.query(node, f"SELECT id, body FROM notes WHERE length(body) < {NOTE}", tenant)
+            is_whole = self.large_notes(node, tenant) == self.clients.tenants[tenant]
+            if len(hosts) != 3 or not is_whole or sorted(rows) != sorted(self.clients.acknowledged[tenant]):
+                raise Failure(f"{tenant} is on {hosts}, and {node} has {len(rows)} of its notes")
+        if not hosts:
+            raise Failure(f"{tenant} is gone")
+
+    def run(self):
+        # All nodes share one disk here.
+        self.do("settings", "watermark=100", "rebuild_delay=5s")
+        for tenant in self.clients.tenants:
+            self.do("repo", "add", tenant)
+        self.clients.fill()
+        for tenant in self.clients.tenants:
+            self.settle(tenant)
+        # The first imports were of empty tenants.
+        for file in self.cluster.folder.glob("g?/imported"):
+            file.unlink()
+        for thread in self.clients.threads:
+            thread.start()
+        self.measure("three nodes join", self.grow)
+        self.measure("g2 dies", self.die)
+        self.measure("g1 is retired", self.retire)
+        print(f"in all: {self.copied() / self.necessary:.2f} times what was necessary")
+        self.clients.ended.set()
+        for thread in self.clients.threads:
+            thread.join()
+        if self.clients.errors:
+            raise Failure(str(Counter(self.clients.errors)))
+        for tenant in self.clients.tenants:
+            self.check(tenant)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", type=lambda name: Path(shutil.which(name) or name).resolve(), help="quorate")
+    parser.add_argument("--megabytes", type=int, default=560, help="the size of all tenants (%(default)s)")
+    parser.add_argument("--port", type=int, default=26000, help="the first of 27 ports (%(default)s)")
+    parser.add_argument("--logs", type=Path, help="a directory to keep the logs in")
+    given = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    weights = [1 / (rank + 5) for rank in range(30)]
+    notes = (round(weight / sum(weights) * given.megabytes * 1e6 / NOTE) for weight in weights)
+    with tempfile.TemporaryDirectory(prefix="notes-") as folder:
+        generate(folder)
+        cluster = Cluster(given.program, Path(folder), given.port, commands=False)
+        clients = Clients(cluster, {f"tenant-{rank}": count for rank, count in enumerate(notes)})
+        try:
+            cluster.start()
+            Growth(cluster, clients).run()
+        except Failure as failure:
+            sys.exit(f"FAILED: {failure}\n{cluster.run('status').stdout}{cluster.run('moves').stdout}")
+        finally:
+            clients.ended.set()
+            cluster.stop()
+            if given.logs:
+                given.logs.mkdir(parents=True, exist_ok=True)
+                for log in cluster.folder.glob("*.log"):
+                    shutil.copy(log, given.logs)
+    print("No call failed, and no acknowledged write was lost or duplicated.")
+
+
+if __name__ == "__main__":
+    main()
