@@ -106,6 +106,13 @@ fn a_leaving_replica_stays_in_a_zone_whose_other_one_is_down() {
     assert_eq!(planned.moves[0].to, Some(storage(4)));
 }
 
+#[test]
+fn a_node_that_is_rebuilt_gets_no_replicas_when_it_has_just_returned() {
+    let mut nodes = vec![healthy(); 2];
+    nodes[1].is_dead = true;
+    assert_eq!(Cluster::new(nodes, vec![([0].into(), 0); 4]).plan(ALL).moves, []);
+}
+
 proptest! {
     #![proptest_config(config(512, "tests/properties/regressions/placement.txt"))]
 

@@ -135,7 +135,7 @@ impl NodeCondition {
     /// Whether replicas are moved there.
     #[must_use]
     pub fn takes_replicas(&self) -> bool {
-        self.is_up && !self.is_draining && !self.is_leaving
+        self.is_up && !self.is_dead && !self.is_draining && !self.is_leaving
     }
 
     /// Whether so many more bytes leave it within a watermark, in percent.

@@ -129,7 +129,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// The nodes that have been down for longer than the rebuild delay.
     fn overdue(&self) -> BTreeSet<NodeId> {
         let (delay, down) = (self.placement_settings().rebuild_delay, self.inner.placement.down_since.borrow());
-        down.iter().filter(|(_, since)| since.elapsed() >= delay).map(|(node, _)| node.clone()).collect()
+        let overdue = down.iter().filter(|(_, since)| since.elapsed() >= delay).map(|(node, _)| node.clone());
+        // The times follow a verdict a moment later.
+        &overdue.collect::<BTreeSet<_>>() - &self.quorum_healthy()
     }
 
     /// The nodes that get no new repositories.
