@@ -110,6 +110,17 @@ impl<'a> Scene<'a> {
 }
 
 #[test]
+fn a_move_that_starts_queues_its_catch_up() {
+    on_each_store(async |store| {
+        let scene = Scene::new(store).await;
+        scene.add("g3", Some("g4"), 3).await;
+        assert!(scene.step(START).await);
+        let queued = store.replication_store().unwrap().replications_count().await.unwrap();
+        assert_eq!(queued, nodes("g4").into_iter().map(|node| (node, 1)).collect());
+    });
+}
+
+#[test]
 fn the_old_replica_goes_only_after_the_new_one_is_up_to_date() {
     on_each_store(async |store| {
         let scene = Scene::new(store).await;

@@ -2,14 +2,14 @@
 -- `src/store/placement/commit_rules.rs` has the same rules for SQLite and for the store in memory.
 
 CREATE OR REPLACE FUNCTION quorate_deletion_add(held repositories, place text, last_epoch bigint, delay_ms bigint) RETURNS void
-LANGUAGE sql VOLATILE AS $$
+LANGUAGE plpgsql VOLATILE AS $$ BEGIN
     INSERT INTO deletions AS d (repository_id, virtual_storage, storage, relative_path, replica_path, erases, epoch, due_at)
     VALUES (held.repository_id, held.virtual_storage, place, held.relative_path, held.replica_path, last_epoch IS NOT NULL,
             coalesce(last_epoch, held.primary_epoch), clock_timestamp() + delay_ms * interval '1 millisecond')
     ON CONFLICT (repository_id, storage) DO UPDATE
         SET relative_path = excluded.relative_path, erases = excluded.erases, epoch = excluded.epoch,
             due_at = excluded.due_at, done_at = NULL, error = NULL;
-$$;
+END $$;
 COMMENT ON FUNCTION quorate_deletion_add IS 'Has a node delete a replica. With an epoch the whole repository was removed under it.';
 
 CREATE OR REPLACE FUNCTION quorate_repository_erase(

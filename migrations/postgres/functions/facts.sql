@@ -15,7 +15,10 @@ END $$;
 COMMENT ON FUNCTION quorate_raise_pending IS
     'Raises the versions that `pending_facts` lists. Returns whether there were any. The caller has locked the repositories.';
 
-CREATE OR REPLACE FUNCTION quorate_raise_facts(ids bigint[]) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
+-- Statements with `ANY (ids)` would be planned at each call, which takes longer than they do. A plan that is kept must use indexes, even if it
+-- is made while the tables are small.
+CREATE OR REPLACE FUNCTION quorate_raise_facts(ids bigint[]) RETURNS void LANGUAGE plpgsql VOLATILE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     free bigint[] := ARRAY(SELECT repository_id FROM repositories WHERE repository_id = ANY (ids)
                            ORDER BY repository_id FOR NO KEY UPDATE SKIP LOCKED);
@@ -87,7 +90,9 @@ DECLARE
     moved jsonb;
     ids bigint[];
 BEGIN
-    IF TG_OP = 'INSERT' THEN
+    IF current_setting('quorate.moving', true) = 'on' THEN
+        RETURN NULL;
+    ELSIF TG_OP = 'INSERT' THEN
         moved := (SELECT jsonb_agg(DISTINCT jsonb_build_array(virtual_storage, relative_path, repository_id)) FROM new_rows);
     ELSIF TG_OP = 'DELETE' THEN
         moved := (SELECT jsonb_agg(DISTINCT jsonb_build_array(virtual_storage, relative_path, repository_id)) FROM old_rows);

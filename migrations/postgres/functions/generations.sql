@@ -207,11 +207,11 @@ END $$;
 COMMENT ON FUNCTION quorate_generation_set IS 'Sets the generation of one replica.';
 
 CREATE OR REPLACE FUNCTION quorate_copy_raises(held repositories, place text, copied bigint) RETURNS boolean
-LANGUAGE sql VOLATILE AS $$
-    SELECT coalesce(
+LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    RETURN coalesce(
         (SELECT generation < copied FROM storage_repositories WHERE repository_id = held.repository_id AND storage = place),
         copied >= held.generation, true);
-$$;
+END $$;
 COMMENT ON FUNCTION quorate_copy_raises IS
     'Whether a copy raises the generation of its replica. A learner gets no row until a copy has all writes.';
 

@@ -17,10 +17,13 @@ CREATE OR REPLACE FUNCTION quorate_placement_change(node json, changed json) RET
 END $$;
 COMMENT ON FUNCTION quorate_placement_change IS 'Stores a node, or settings of placement.';
 
-CREATE OR REPLACE FUNCTION quorate_up_to_date(held repositories) RETURNS text[] LANGUAGE sql VOLATILE AS $$
-    SELECT ARRAY(SELECT storage::text FROM storage_repositories, quorate_marked(held.repository_id) AS marked
+CREATE OR REPLACE FUNCTION quorate_up_to_date(held repositories) RETURNS text[] LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+    marked text[] := quorate_marked(held.repository_id);
+BEGIN
+    RETURN ARRAY(SELECT storage::text FROM storage_repositories
                  WHERE repository_id = held.repository_id AND generation = held.generation AND storage <> ALL (marked));
-$$;
+END $$;
 COMMENT ON FUNCTION quorate_up_to_date IS 'The storages whose replica has all writes, and is not marked for deletion.';
 
 CREATE OR REPLACE FUNCTION quorate_moves_lock() RETURNS void LANGUAGE sql VOLATILE AS $$
@@ -109,6 +112,10 @@ BEGIN
         SELECT held.virtual_storage, held.relative_path, host, one.repository_id
         FROM (SELECT json_array_elements_text(step -> 'hosts') WHERE assigned = '{}' UNION SELECT one.target) AS new (host)
         WHERE host IS NOT NULL;
+        -- A scan would find it half a second later.
+        INSERT INTO replications (repository_id, virtual_storage, target, copies)
+        SELECT one.repository_id, held.virtual_storage, one.target, cardinality(current)
+        WHERE current <> '{}' AND one.target <> ALL (current) ON CONFLICT DO NOTHING;
         UPDATE moves SET stage = 'copying', since = clock_timestamp() WHERE id = one.id;
     ELSIF step ->> 'do' = 'roll_back' AND one.stage = 'copying' AND one.target IS NOT NULL THEN
         UPDATE moves SET source = target, target = NULL, reason = 'rollback', cancelled = false,
@@ -120,17 +127,10 @@ BEGIN
            OR cardinality(others) < (CASE WHEN one.target IS NULL AND one.source = ANY (current) THEN one.copies ELSE 1 END) THEN
             RETURN false;
         END IF;
-        -- The next statement reports the repository.
-        PERFORM set_config('quorate.quiet', 'on', true);
         UPDATE storage_repositories SET generation = generation + 1
         WHERE repository_id = one.repository_id AND generation = held.generation AND storage <> one.source;
         UPDATE repositories SET generation = generation + 1 WHERE repository_id = one.repository_id;
-        PERFORM set_config('quorate.quiet', 'off', true);
         DELETE FROM repository_assignments WHERE repository_id = one.repository_id AND storage = one.source;
-        IF NOT FOUND THEN
-            PERFORM quorate_announce('replicas', quorate_key(held.virtual_storage, held.relative_path, one.repository_id));
-            PERFORM quorate_repositories_changed(ARRAY[one.repository_id]);
-        END IF;
         DELETE FROM replications WHERE repository_id = one.repository_id AND target = one.source;
         UPDATE moves SET stage = 'unassigned', since = clock_timestamp() WHERE id = one.id;
     ELSIF step ->> 'do' = 'forget' AND one.stage = 'unassigned' AND assigned <> '{}'
@@ -153,7 +153,7 @@ DECLARE
     step json;
     one moves%ROWTYPE;
     ids bigint[] := ARRAY(SELECT (s ->> 'repository')::bigint FROM json_array_elements(steps) AS s);
-    made bigint := 0;
+    made bigint[] := '{}';
 BEGIN
     IF NOT quorate_era_holds() THEN
         RETURN json_build_object('outcome', 'era_changed');
@@ -161,12 +161,23 @@ BEGIN
     PERFORM quorate_moves_lock();
     PERFORM FROM replications WHERE repository_id = ANY (ids) ORDER BY id FOR UPDATE;
     PERFORM FROM repositories WHERE repository_id = ANY (ids) ORDER BY repository_id FOR NO KEY UPDATE;
+    -- The triggers would take most of the time. Their work is done once for all steps.
+    PERFORM set_config('quorate.quiet', 'on', true), set_config('quorate.moving', 'on', true);
     FOR step IN SELECT json_array_elements(steps) LOOP
         SELECT * INTO one FROM moves WHERE id = (step ->> 'id')::bigint AND repository_id = (step ->> 'repository')::bigint;
         IF FOUND AND quorate_move_advance(one, step) THEN
-            made := made + 1;
+            made := made || one.repository_id;
         END IF;
     END LOOP;
-    RETURN json_build_object('outcome', 'done', 'copies', made);
+    PERFORM set_config('quorate.quiet', 'off', true), set_config('quorate.moving', 'off', true);
+    IF made <> '{}' THEN
+        ids := ARRAY(SELECT DISTINCT unnest(made));
+        PERFORM quorate_raise_facts(ids);
+        PERFORM quorate_repositories_changed(ids);
+        PERFORM quorate_announce_each('replicas', (
+            SELECT jsonb_agg(jsonb_build_array(virtual_storage, relative_path, repository_id))
+            FROM repositories WHERE repository_id = ANY (ids)));
+    END IF;
+    RETURN json_build_object('outcome', 'done', 'copies', cardinality(made));
 END $$;
 COMMENT ON FUNCTION quorate_moves_advance IS 'Makes steps of moves. `copies` in the result counts those that were allowed.';

@@ -109,6 +109,11 @@ impl State {
         self.placement.moves.insert(key, (of, row, now));
         match effect {
             Effect::None => {}
+            Effect::CatchUp(storage, copies) => {
+                if !self.replications.values().any(|queued| queued.is_of(id, &storage)) {
+                    self.enqueue(id, NodeId::new(self.repositories.get(&id)?.virtual_storage.clone(), storage), copies);
+                }
+            }
             Effect::EndCatchUp(storage) => self.replications.retain(|_, queued| !queued.is_of(id, &storage)),
             Effect::Delete(storage, delay) => {
                 self.placement.moves.remove(&key);

@@ -209,23 +209,25 @@ impl State {
         });
         let queued = needed.len();
         self.count_rows(before.saturating_sub(self.replications.len()).saturating_add(queued));
-        for ((repository, target), copies) in needed {
-            self.replication_ids = self.replication_ids.saturating_add(1);
-            let queued = Queued {
-                repository,
-                target,
-                copies,
-                tries: 0,
-                first_try: None,
-                error: None,
-                attempts: 0,
-                claim: None,
-                until: None,
-                set_at: now,
-            };
-            self.replications.insert(ReplicationId(self.replication_ids), queued);
-        }
+        needed.into_iter().for_each(|((repository, target), copies)| self.enqueue(repository, target, copies));
         ReplicationsFound { queued: u64::try_from(queued).unwrap_or(u64::MAX), next }
+    }
+
+    pub(super) fn enqueue(&mut self, repository: RepositoryId, target: NodeId, copies: u32) {
+        self.replication_ids = self.replication_ids.saturating_add(1);
+        let queued = Queued {
+            repository,
+            target,
+            copies,
+            tries: 0,
+            first_try: None,
+            error: None,
+            attempts: 0,
+            claim: None,
+            until: None,
+            set_at: self.now,
+        };
+        self.replications.insert(ReplicationId(self.replication_ids), queued);
     }
 
     fn replications_claim(&mut self, claim: &ReplicationClaim, reserve: u32) -> Vec<(ClaimedReplication, bool)> {

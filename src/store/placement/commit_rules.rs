@@ -31,6 +31,8 @@ pub(in crate::store) struct MoveRow {
 /// What the store does beside saving the row and the repository.
 pub(in crate::store) enum Effect {
     None,
+    /// Queues the catch-up of this replica, which has so many sources. A scan would find it half a second later.
+    CatchUp(Storage, u32),
     /// Removes this replica from the queue of catch-ups.
     EndCatchUp(Storage),
     /// Deletes the row, and adds a deletion after so many milliseconds.
@@ -72,7 +74,8 @@ impl MoveRow {
                 }
                 row.assignments.extend(to.clone());
                 self.stage = Stage::Copying;
-                Some(Effect::None)
+                let (learner, sources) = (to.clone().filter(|to| row.needs_data(to)), u32::try_from(current.len()));
+                Some(learner.map_or(Effect::None, |to| Effect::CatchUp(to, sources.unwrap_or(u32::MAX))))
             }
             (MoveChange::RollBack { copies: after }, Stage::Copying) => {
                 (*from, *reason, *copies, self.is_cancelled) = (Some(to.take()?), MoveReason::Rollback, *after, false);

@@ -164,6 +164,12 @@ fn delete_later(id: RepositoryId, storage: &Storage, erased_under: Option<Epoch>
         .bigint(delay)
 }
 
+fn catch_up(id: RepositoryId, storage: &Storage) -> Statement {
+    let queue = "INSERT INTO replications (repository_id, virtual_storage, target, copies) \
+                 SELECT repository_id, virtual_storage, ?2, ?3 FROM repositories WHERE repository_id = ?1 ON CONFLICT DO NOTHING";
+    Statement::new(queue).bigint(id.0).text(storage.as_str())
+}
+
 fn end_catch_up(id: RepositoryId, storage: &Storage) -> Statement {
     Statement::new("DELETE FROM replications WHERE repository_id = ?1 AND target = ?2")
         .bigint(id.0)
@@ -187,6 +193,7 @@ fn advance(connection: &mut SqliteConnection, step: &MoveStep) -> Result<bool, F
     let changed = changed.bigint(copies.into()).text(encode(op, &row.stage)?).optional_bool(Some(row.is_cancelled));
     let statements = match effect {
         Effect::None => vec![changed],
+        Effect::CatchUp(storage, copies) => vec![changed, catch_up(id, &storage).bigint(copies.into())],
         Effect::EndCatchUp(storage) => vec![changed, end_catch_up(id, &storage)],
         Effect::Delete(storage, delay) => vec![end, delete_later(id, &storage, None, delay)],
     };
