@@ -1,6 +1,10 @@
 //! Replaces the primary of a repository whose writes fail although its node is healthy.
 
-use super::{Supervisor, repositories::random, switchover::Occasion};
+use super::{
+    Supervisor,
+    repositories::random,
+    switchover::{Occasion, RunningWrite},
+};
 use crate::{
     error::Error,
     rules::election::{
@@ -48,8 +52,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             return Ok(None);
         };
         // Writes that wait for replicas in vain would only delay the change.
-        let drains = failed.failure == WriteFailure::Primary;
-        let occasion = Occasion { why: failed.failure.as_str(), drains, renews: false };
+        let writes = if failed.failure == WriteFailure::Primary { RunningWrite::Await } else { RunningWrite::Ignore };
+        let occasion = Occasion { why: failed.failure.as_str(), writes, renews: false };
         self.change_primary(read, &to, primary.epoch, occasion).await.map(Some)
     }
 }

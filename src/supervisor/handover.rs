@@ -42,6 +42,8 @@ enum Writes {
     NotHeld,
     /// New ones are held, and the primary may change.
     Ended,
+    /// New ones are held, and the others have had their time.
+    Overdue,
     /// New ones are held; ask again after this time.
     Running(Duration),
 }
@@ -51,6 +53,8 @@ enum Writes {
 pub(super) struct HeldWrites {
     /// Those whose primary may change now.
     pub(super) ended: Vec<Primary>,
+    /// Those of `ended` that have waited in vain: a change fails a write.
+    pub(super) overdue: Vec<Primary>,
     /// Those whose writes still run.
     pub(super) running: Vec<Primary>,
 }
@@ -85,6 +89,7 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
         }
         let mut held = HeldWrites::default();
         for (primary, writes) in primaries.into_iter().zip(writes) {
+            held.overdue.extend((writes == Writes::Overdue).then(|| primary.clone()));
             if delay(&writes).is_zero() { &mut held.ended } else { &mut held.running }.push(primary);
         }
         Some(held)
@@ -147,7 +152,7 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
         let since = all.remove(&key).filter(|since| since.elapsed() < ABANDONED).unwrap_or(asked);
         let delay = handover_delay(idle, since.elapsed());
         if delay.is_zero() {
-            return Writes::Ended;
+            return if idle.is_zero() { Writes::Overdue } else { Writes::Ended };
         }
         all.retain(|_, since| since.elapsed() < ABANDONED);
         all.insert(key, since);

@@ -1,6 +1,10 @@
 //! Planned moves of many primaries: off a draining storage, and back to an even spread.
 
-use super::{Supervisor, repositories::random, switchover::new_decision};
+use super::{
+    Supervisor,
+    repositories::random,
+    switchover::{RunningWrite, new_decision},
+};
 use crate::{
     actors::commit,
     config::ElectionStrategy,
@@ -9,9 +13,10 @@ use crate::{
         backoff::Backoff,
         election::{Primary, Reason, StorageAttributes},
         epoch::Epoch,
-        failover::{self, FailoverChange, FailoverFacts, Stranded, balance, follow_all, reassign, stranded},
+        failover::{self, FailoverChange, FailoverFacts, Stranded, balance, follow_all, hand_over, reassign, stranded},
         health::Verdict,
         ids::{NodeId, RelativePath, RepositoryId, Storage, VirtualStorage, Voter},
+        placement::Handovers,
         settings::{Profile, Settings},
     },
     store::{FailoverBatch, FailoverOutcome},
@@ -114,7 +119,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                     staying = cannot;
                     Ok(moves)
                 };
-                let batch = self.move_next(node, position, &mut limit, choose).await?;
+                let batch = self.move_next(node, position, &mut limit, RunningWrite::Await, choose).await?;
                 after = batch.facts.until;
                 result.moved = result.moved.saturating_add(len(batch.moved.len()));
                 let stay = batch.facts.read().saturating_sub(batch.moved.len());
@@ -176,7 +181,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                     let repositories = reassign(facts, settings, voter, &to, most);
                     Ok(vec![PlannedMoves { why: "balance", evidence: serde_json::json!({ "to": to }), repositories }])
                 };
-                let batch = self.move_next(&from, position, &mut limit, choose).await?;
+                let batch = self.move_next(&from, position, &mut limit, RunningWrite::Await, choose).await?;
                 after = batch.facts.until;
                 let moved = len(batch.moved.len());
                 (result.moved, count) = (result.moved.saturating_add(moved), count.saturating_sub(moved));
@@ -188,6 +193,31 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         result.remaining = self.plan_again(virtual_storage).await?;
         Ok(result)
+    }
+
+    /// Makes these changes at the pace of [`Supervisor::balance`], where they are still allowed and fail no write. Returns `false` if a failover has
+    /// interrupted that.
+    pub(super) async fn hand_over(&self, of: &VirtualStorage, handovers: Handovers) -> Result<bool, Error> {
+        for (from, mut chosen) in handovers {
+            let (from, mut limit) = (NodeId::new(of.clone(), from), BALANCE.0);
+            while let Some(first) = chosen.keys().next() {
+                if self.fails_over(of) {
+                    return Ok(false);
+                }
+                let choose = |facts: &FailoverFacts, settings: &Settings, voter: &Voter| {
+                    let repositories = hand_over(facts, settings, voter, &chosen);
+                    Ok(vec![PlannedMoves { why: "balance", evidence: serde_json::json!({}), repositories }])
+                };
+                let after = RepositoryId(first.0.saturating_sub(1));
+                let batch = self.move_next(&from, after, &mut limit, RunningWrite::Spare, choose).await?;
+                let Some(until) = batch.facts.until else { break };
+                chosen = chosen.split_off(&RepositoryId(until.0.saturating_add(1)));
+                if !batch.moved.is_empty() {
+                    sleep(BALANCE.1).await;
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// Counts the primaries that are still to be moved. Waits for another count to end.
@@ -238,6 +268,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         node: &NodeId,
         after: RepositoryId,
         limit: &mut u32,
+        writes: RunningWrite,
         mut choose: impl FnMut(&FailoverFacts, &Settings, &Voter) -> Result<Vec<PlannedMoves>, Error> + Send,
     ) -> Result<MovedBatch, Error> {
         self.ensure_database_current()?;
@@ -257,6 +288,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             moves = choose(&read.facts, &read.settings.settings, &voter)?;
             let is_in = |some: &[Primary], id| some.iter().any(|primary| primary.repository == Some(id));
             for moves in &mut moves {
+                moves
+                    .repositories
+                    .retain(|change| writes != RunningWrite::Spare || !is_in(&held.overdue, change.repository));
                 moves.repositories.retain(|change| match &first {
                     None => !is_in(&held.running, change.repository),
                     // Later reads also find repositories of the next batch.

@@ -16,16 +16,25 @@ use crate::{
     telemetry,
 };
 use futures_util::future::{OptionFuture, join, join_all};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep};
+
+/// What a change of the primary does about a write that runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunningWrite {
+    Ignore,
+    /// Waits for it, and fails it if it takes too long.
+    Await,
+    /// Waits as long, and then gives up with [`Error::WritesRunning`].
+    Spare,
+}
 
 /// Why a primary is changed.
 #[derive(Clone, Copy)]
 pub(super) struct Occasion {
     /// The reason in the history.
     pub(super) why: &'static str,
-    /// Whether the change waits for running writes.
-    pub(super) drains: bool,
+    pub(super) writes: RunningWrite,
     /// Whether a sidecar has asked for it, by `rules::sidecar::hand_over`. It may give the same primary a new epoch.
     pub(super) renews: bool,
 }
@@ -56,7 +65,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         to: &Storage,
         expected: Option<Epoch>,
     ) -> Result<Primary, Error> {
-        self.change_primary(read, to, expected, Occasion { why: "switchover", drains: true, renews: false }).await
+        self.change_primary(
+            read,
+            to,
+            expected,
+            Occasion { why: "switchover", writes: RunningWrite::Await, renews: false },
+        )
+        .await
     }
 
     pub(super) async fn change_primary(
@@ -64,11 +79,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         mut read: ElectionSnapshot,
         to: &Storage,
         expected: Option<Epoch>,
-        Occasion { why, drains, renews }: Occasion,
+        Occasion { why, writes, renews }: Occasion,
     ) -> Result<Primary, Error> {
         let target = Target::Id(read.facts.repository);
         let (mut deadline, mut retry) = (Instant::now() + self.inner.request_timeout, RETRY);
-        let (mut held, mut has_asked) = (None, !drains);
+        let (mut held, mut has_asked) = (None, writes == RunningWrite::Ignore);
         loop {
             self.ensure_database_current()?;
             let (facts, settings) = (&read.facts, &read.settings.settings);
@@ -88,6 +103,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 && let Some(primary) = facts.primary.clone()
             {
                 held = self.inner.handover.hold(vec![facts.led_by(primary, facts.epoch)]).await;
+                if let Some(held) = held.take_if(|held| writes == RunningWrite::Spare && !held.overdue.is_empty()) {
+                    self.inner.handover.release(held.ended, &BTreeMap::new()).await;
+                    return Err(Error::WritesRunning);
+                }
                 if held.is_some() {
                     // The writes that have ended meanwhile have changed the facts.
                     deadline = Instant::now() + self.inner.request_timeout;
@@ -108,7 +127,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 CasOutcome::Won { epoch } => {
                     let elected = facts.led_by(to.clone(), Some(epoch));
                     telemetry::primary_changed(&elected, facts.primary.as_ref(), why);
-                    if held.is_some() || !drains {
+                    if held.is_some() || writes == RunningWrite::Ignore {
                         self.announce(facts, &elected).await;
                     }
                     return Ok(elected);

@@ -3,6 +3,7 @@
 use crate::{
     config::Secret,
     rules::{
+        election::Primary,
         epoch::{
             log::{EpochLog, FenceState},
             reports::FenceReport,
@@ -207,11 +208,12 @@ pub struct ScriptedTransport {
     nodes: Arc<Mutex<BTreeMap<String, ScriptedNode>>>,
     latency: Arc<dyn LatencyRecorder>,
     opened: Arc<watch::Sender<u64>>,
+    idle: Arc<watch::Sender<Option<Duration>>>,
 }
 
 impl Default for ScriptedTransport {
     fn default() -> Self {
-        Self { nodes: Arc::default(), latency: Arc::new(()), opened: Arc::new(watch::Sender::new(0)) }
+        Self { nodes: Arc::default(), latency: Arc::new(()), opened: Arc::default(), idle: Arc::default() }
     }
 }
 
@@ -234,6 +236,10 @@ impl ScriptedTransport {
         let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         nodes.entry(address.to_owned()).or_default().clone()
     }
+    /// Sets the answer of all nodes to [`Transport::drain_writes`]: zero for a write that runs. Default: `None`.
+    pub fn last_write(&self, idle: Option<Duration>) {
+        self.idle.send_replace(idle);
+    }
     /// Number of links opened so far.
     #[must_use]
     pub fn opened(&self) -> u64 {
@@ -249,5 +255,8 @@ impl Transport for ScriptedTransport {
     }
     fn latency(&self) -> Arc<dyn LatencyRecorder> {
         Arc::clone(&self.latency)
+    }
+    fn drain_writes<'a>(&'a self, _: &'a u64, _: &'a Primary, _: Duration) -> BoxFuture<'a, Option<Duration>> {
+        Box::pin(std::future::ready(*self.idle.borrow()))
     }
 }

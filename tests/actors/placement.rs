@@ -263,6 +263,20 @@ async fn a_rebalancing_spreads_replicas_and_primaries_under_a_throttle_that_can_
 }
 
 #[actix::test]
+async fn a_move_leaves_the_primary_in_place_while_a_long_write_runs() {
+    let cluster = Cluster::new(1, &["g4"]).await;
+    let before = cluster.one.primary(&path("r0")).await.unwrap();
+    cluster.world.transport.last_write(Some(Duration::ZERO));
+    cluster.start_move("g1", "g4").await;
+    cluster.comes_to("r0", "g1 g2 g3 g4").await;
+    tokio::time::sleep(3 * DELAY).await;
+    assert_eq!(cluster.one.primary(&path("r0")).await.unwrap(), before);
+    assert_eq!(cluster.one.placement_report().await.unwrap().moves[0].state, MoveState::HandingOver);
+    cluster.world.transport.last_write(Some(DELAY));
+    cluster.comes_to("r0", "g2 g3 g4").await;
+}
+
+#[actix::test]
 async fn another_supervisor_continues_a_move() {
     let mut cluster = Cluster::new(1, &["g4"]).await;
     cluster.disks.is_held.send_replace(true);

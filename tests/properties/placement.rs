@@ -20,6 +20,8 @@ struct Cluster {
     nodes: NodeConditions,
     hosts: BTreeMap<RepositoryId, BTreeSet<Storage>>,
     sizes: BTreeMap<RepositoryId, u64>,
+    /// Of those that were handed over. The others are led by their first host.
+    primaries: BTreeMap<RepositoryId, Storage>,
 }
 
 impl Cluster {
@@ -30,6 +32,7 @@ impl Cluster {
             nodes: (0..).map(storage).zip(nodes).collect(),
             hosts: ids().zip(repositories.iter().map(|(places, _)| hosts(places))).collect(),
             sizes: ids().zip(repositories.iter().map(|(_, bytes)| *bytes)).collect(),
+            primaries: BTreeMap::new(),
         };
         cluster.measure();
         cluster
@@ -37,6 +40,14 @@ impl Cluster {
 
     fn bytes(&self, on: &Storage) -> u64 {
         self.hosts.iter().filter(|(_, hosts)| hosts.contains(on)).map(|(id, _)| self.sizes[id]).sum()
+    }
+
+    fn primary(&self, id: RepositoryId) -> &Storage {
+        self.primaries.get(&id).or(self.hosts[&id].first()).unwrap()
+    }
+
+    fn led(&self, by: &Storage) -> u64 {
+        self.sizes.iter().filter(|(id, _)| self.primary(**id) == by).map(|(_, bytes)| bytes).sum()
     }
 
     fn measure(&mut self) {
@@ -47,11 +58,11 @@ impl Cluster {
     }
 
     fn plan(&self, goal: Goal<'_>) -> Plan {
-        let state = |hosts: &BTreeSet<Storage>| {
-            RepositoryState::new("v".parse().unwrap(), hosts.first().cloned(), hosts.clone(), BTreeSet::new())
+        let state = |id, hosts: &BTreeSet<Storage>| {
+            RepositoryState::new("v".parse().unwrap(), Some(self.primary(id).clone()), hosts.clone(), BTreeSet::new())
         };
         let facts = PlacementFacts { nodes: &self.nodes, watermark: WATERMARK, sizes: &self.sizes, running: &[] };
-        plan(facts, goal, self.hosts.iter().map(|(id, hosts)| (*id, state(hosts))))
+        plan(facts, goal, self.hosts.iter().map(|(id, hosts)| (*id, state(*id, hosts))))
     }
 
     fn after(&self, plan: &Plan) -> Self {
@@ -61,6 +72,11 @@ impl Cluster {
             assert!(to.iter().all(|to| self.nodes[to].takes_replicas() && hosts.insert(to.clone())), "{plan:?}");
             assert!(from.iter().all(|from| hosts.remove(from)), "{plan:?}");
             assert_eq!(hosts.len(), *copies as usize, "{plan:?}");
+        }
+        for (from, (id, to)) in plan.handovers.iter().flat_map(|(from, all)| all.iter().map(move |one| (from, one))) {
+            let may_lead = self.nodes[to].takes_replicas() && self.nodes[to].priority > 0;
+            assert!(self.primary(*id) == from && after.hosts[id].contains(to) && may_lead, "{plan:?}");
+            after.primaries.insert(*id, to.clone());
         }
         after.measure();
         after
@@ -75,19 +91,22 @@ impl Cluster {
 
 fn healthy() -> NodeCondition {
     let mut node = NodeCondition::default();
-    (node.is_configured, node.is_up, node.may_lead) = (true, true, true);
+    (node.is_configured, node.is_up, node.priority) = (true, true, 100);
     node
 }
 
 fn node() -> impl Strategy<Value = NodeCondition> {
-    (0..3, 0..12, proptest::option::of(1_000_000_u64..12_000_000)).prop_map(|(zone, trouble, capacity)| {
-        let mut node = healthy();
-        node.zone = Some(format!("z{zone}").parse().unwrap());
-        node.space = capacity.map(|capacity| Space { used: 0, capacity });
-        (node.is_up, node.is_dead) = (trouble > 1, trouble == 0);
-        (node.is_draining, node.is_leaving) = (trouble == 2, trouble == 3);
-        node
-    })
+    (0..3, 0..13, proptest::option::of(1_000_000_u64..12_000_000), 0_u32..4).prop_map(
+        |(zone, trouble, capacity, priority)| {
+            let mut node = healthy();
+            node.priority = 50 * priority;
+            node.zone = Some(format!("z{zone}").parse().unwrap());
+            node.space = capacity.map(|capacity| Space { used: 0, capacity });
+            (node.is_up, node.is_dead) = (trouble > 1, trouble == 0 || trouble == 4);
+            (node.is_draining, node.is_leaving) = (trouble == 2, trouble == 3);
+            node
+        },
+    )
 }
 
 fn cluster() -> impl Strategy<Value = Cluster> {
@@ -113,6 +132,40 @@ fn a_node_that_is_rebuilt_gets_no_replicas_when_it_has_just_returned() {
     assert_eq!(Cluster::new(nodes, vec![([0].into(), 0); 4]).plan(ALL).moves, []);
 }
 
+#[test]
+fn one_large_primary_weighs_as_much_as_many_small_ones() {
+    let sizes = [9_000_000].into_iter().chain([1_000_000; 9]);
+    let before = Cluster::new(vec![healthy(); 2], sizes.map(|bytes| ([0, 1].into(), bytes)).collect());
+    let after = before.after(&before.plan(ALL));
+    assert_eq!([0, 1].map(|node| after.led(&storage(node))), [9_000_000; 2]);
+}
+
+#[test]
+fn a_node_with_twice_the_priority_leads_twice_as_much() {
+    let mut nodes = vec![healthy(); 3];
+    (nodes[1].priority, nodes[2].priority) = (200, 0);
+    let planned = Cluster::new(nodes, vec![([0, 1, 2].into(), 0); 12]).plan(ALL);
+    assert_eq!(planned.handovers[&storage(0)].values().collect::<Vec<_>>(), [&storage(1); 8]);
+}
+
+#[test]
+fn a_rebalancing_leaves_room_below_the_watermark() {
+    let mut nodes = vec![healthy(); 2];
+    nodes[1].space = Some(Space { used: 0, capacity: 100_000_000 });
+    let before = Cluster::new(nodes, vec![([0].into(), 1_000_000); 400]);
+    assert_eq!(before.after(&before.plan(ALL)).bytes(&storage(1)), 80_000_000);
+}
+
+#[test]
+fn a_full_node_loses_no_more_replicas_until_it_has_deleted_the_last_ones() {
+    let mut nodes = vec![healthy(); 2];
+    nodes[0].space = Some(Space { used: 0, capacity: 10_000_000 });
+    let mut cluster = Cluster::new(nodes, (0..20).map(|number| ([number % 2].into(), 1_000_000)).collect());
+    assert_eq!(cluster.plan(ALL).moves.len(), 2);
+    cluster.nodes.get_mut(&storage(0)).unwrap().is_freeing = true;
+    assert_eq!(cluster.plan(ALL).moves, []);
+}
+
 proptest! {
     #![proptest_config(config(512, "tests/properties/regressions/placement.txt"))]
 
@@ -122,6 +175,12 @@ proptest! {
         let planned = before.plan(goal);
         prop_assert_eq!(&planned, &before.plan(goal));
         prop_assert_eq!(before.after(&planned).plan(goal).moves, []);
+    }
+
+    #[test]
+    fn primaries_that_were_spread_stay(before in cluster()) {
+        let placed = before.after(&before.plan(ALL));
+        prop_assert_eq!(placed.after(&placed.plan(ALL)).plan(ALL).handovers, BTreeMap::new());
     }
 
     #[test]
@@ -175,5 +234,9 @@ proptest! {
             prop_assert!(after.bytes(name).abs_diff(mean) <= mean / 15, "{name}: {} of {mean}", after.bytes(name));
         }
         prop_assert!(planned.bytes() <= mean * added as u64 * 21 / 20);
+        let (spread, mean) = (after.after(&after.plan(ALL)), mean / 3);
+        for name in spread.nodes.keys() {
+            prop_assert!(spread.led(name).abs_diff(mean) <= mean / 10, "{name} leads {} of {mean}", spread.led(name));
+        }
     }
 }

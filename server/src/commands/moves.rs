@@ -45,7 +45,8 @@ fn print(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
                 number(*waiting)
             ),
         };
-        let erasures = deletions.iter().filter(|one| one.erases);
+        // Those that have failed are among what is stuck.
+        let erasures = deletions.iter().filter(|one| one.erases && !one.stuck);
         let erasures = erasures.map(|one| format!("{} still has the data of {}: {}.", one.node, one.path, one.state));
         let notes: String = erasures.chain(stuck.iter().cloned()).map(|line| plain(&line) + "\n").collect();
         format!("{}\n{moves}{notes}", printer.table(&loads(nodes)))

@@ -105,6 +105,8 @@ pub struct PendingDeletion {
     pub erases: bool,
     /// What it waits for, in words.
     pub state: String,
+    /// Whether its last attempt has failed.
+    pub stuck: bool,
 }
 
 /// A change of nodes, or of where replicas are.

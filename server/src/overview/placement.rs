@@ -95,6 +95,7 @@ fn shown(of: &MoveProgress, copies: &[UnfinishedCopy], sidecars: &Reports) -> Re
             }
         }
         MoveState::Delayed(why) => (why.to_string(), true),
+        MoveState::HandingOver => ("the primary changes when running writes have ended".to_owned(), false),
         MoveState::Finishing => ("finishing".to_owned(), false),
         _ => ("queued".to_owned(), false),
     };
@@ -119,7 +120,8 @@ fn deletion(of: &Deletion, report: &PlacementReport) -> PendingDeletion {
         "the node is down".to_owned()
     };
     let (virtual_storage, node) = (of.node.virtual_storage.to_string(), of.node.storage.to_string());
-    PendingDeletion { virtual_storage, path: of.relative_path.to_string(), node, erases: of.erases, state }
+    let (path, stuck) = (of.relative_path.to_string(), of.error.is_some());
+    PendingDeletion { virtual_storage, path, node, erases: of.erases, state, stuck }
 }
 
 /// Dead nodes whose replicas would be rebuilt otherwise.

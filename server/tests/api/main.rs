@@ -6,6 +6,7 @@ mod copies;
 mod history;
 mod import;
 mod operations;
+mod placement;
 mod removals;
 
 use actix_web::{

@@ -7,7 +7,7 @@ mod server;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use browser::Browser;
-use overview::{failed_over, failure, healthy, large, node, rename_all};
+use overview::{failed_over, failure, healthy, large, moving, node, rename_all};
 use serde_json::{Value, json};
 use server::Server;
 use std::time::{Duration, Instant};
@@ -33,6 +33,22 @@ fn shows_a_failover_within_a_second_without_a_reload() {
     browser.until("nodes.rows[0].innerText.includes('47 of 60 answered, the last one did not')");
     browser.until("changes.innerText.includes('40,101 repositories moved away from g1')");
     assert_eq!(browser.eval("window.loadedOnce"), true, "the page was loaded again");
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
+}
+
+#[test]
+fn shows_what_each_node_holds_and_what_moves() {
+    let (server, mut browser) = open(&moving());
+    let bars = "[...document.querySelectorAll('#loads meter')].map((it) => it.value).join()";
+    browser.until(&format!("{bars} === '1,0.25,0'"));
+    browser.until("loads.innerText.includes('disk 70 % full, leaving')");
+    let moves = "document.querySelector('#replica-moves').innerText";
+    browser.until(&format!("{moves}.includes('<b>a</b> moves from g1 to g3') && {moves}.includes('g3 is down')"));
+    let mut counted = moving();
+    counted["placement"]["nodes"].as_array_mut().unwrap().iter_mut().for_each(|node| node["bytes"] = Value::Null);
+    counted["placement"]["moves"] = json!([]);
+    server.send(&counted);
+    browser.until(&format!("{bars} === '1,0.5,0' && placement.innerText.includes('No replica moves.')"));
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
 }
 
@@ -92,6 +108,7 @@ fn never_scrolls_horizontally_on_a_phone() {
     browser.size(360, 740);
     for (overview, shown) in [
         (failed_over(), "nodes.rows.length === 3"),
+        (moving(), "loads.children.length === 3"),
         (large(30), "nodes.rows.length === 30"),
         (large(31), "grid.children.length === 31"),
     ] {

@@ -59,6 +59,25 @@ pub fn failed_over() -> Value {
     overview
 }
 
+/// The same while g1 is decommissioned.
+pub fn moving() -> Value {
+    let load = |name, membership, replicas, bytes: u64| {
+        json!({
+            "virtual_storage": "default", "storage": name, "zone": null, "membership": membership, "replicas": replicas,
+            "primaries": 0, "bytes": bytes, "disk_percent": 70, "deletions": 0,
+        })
+    };
+    let mut overview = healthy();
+    overview["placement"] = json!({
+        "nodes": [load("g1", "leaving", 8, 4 << 30), load("g2", "active", 4, 1 << 30), load("g3", "active", 0, 0)],
+        "moves": [{
+            "virtual_storage": "default", "path": "<b>a</b>", "from": "g1", "to": "g3", "reason": "decommission",
+            "bytes": 1 << 20, "state": "g3 is down", "stuck": true, "age_ms": 3000,
+        }],
+    });
+    overview
+}
+
 /// A healthy node with 40,114 primaries.
 pub fn node(name: &str) -> Value {
     let vote = |supervisor| json!({"supervisor": supervisor, "opinion": "up", "reason": null});

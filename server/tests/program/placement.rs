@@ -4,6 +4,7 @@ use crate::{
     process::{Cluster, PROGRAM, until},
     sidecars::{self, Client, PATH, Process, data, dev},
 };
+use rustix::process::Signal;
 use std::{
     fs,
     net::TcpListener,
@@ -32,6 +33,16 @@ fn fourth(cluster: &Cluster, arguments: &[&str]) -> (Process, String) {
     (Process(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()), format!("tcp://{listen}"))
 }
 
+fn fourth_sidecar(cluster: &Cluster) -> (Process, String) {
+    let service = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let sidecar =
+        ["sidecar", "--join", "--name=g4", "--listen=LISTEN", "--data=quorate", &format!("--service=tcp://{service}")];
+    let service = ["--", PROGRAM, "storage", "--plain", "--name=g4", "--data=.", &format!("--listen={service}")];
+    let node = fourth(cluster, &[&sidecar[..], &service].concat());
+    says(cluster, "status", "4 of 4 healthy");
+    node
+}
+
 fn says(cluster: &Cluster, command: &str, text: &str) {
     until(text, || cluster.ask(&[command]).1.contains(text));
 }
@@ -40,12 +51,7 @@ fn says(cluster: &Cluster, command: &str, text: &str) {
 fn a_sidecar_joins_and_another_is_retired_without_a_failed_call() {
     let (cluster, written, has_ended) = (sidecars::cluster(&[]), AtomicUsize::new(0), AtomicBool::new(false));
     assert!(change(&cluster, 4, &["decommission", "g1"]).contains("too few nodes"));
-    let service = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let sidecar =
-        ["sidecar", "--join", "--name=g4", "--listen=LISTEN", "--data=quorate", &format!("--service=tcp://{service}")];
-    let service = ["--", PROGRAM, "storage", "--plain", "--name=g4", "--data=.", &format!("--listen={service}")];
-    let _node = fourth(&cluster, &[&sidecar[..], &service].concat());
-    says(&cluster, "status", "4 of 4 healthy");
+    let _node = fourth_sidecar(&cluster);
     thread::scope(|scope| {
         scope.spawn(|| {
             let client = Client::of(&cluster, 1);
@@ -64,6 +70,18 @@ fn a_sidecar_joins_and_another_is_retired_without_a_failed_call() {
     until("all have the same data", || ["g2", "g3"].iter().all(|node| data(&cluster, node) == data(&cluster, "g4")));
     let data = data(&cluster, "g4");
     (0..written.into_inner()).for_each(|key| assert_eq!(data.matches(&format!("<{key}>")).count(), 1, "{key}"));
+}
+
+#[test]
+fn a_second_name_for_a_sidecar_gets_no_replicas() {
+    let cluster = sidecars::cluster(&[]);
+    let (_node, address) = fourth_sidecar(&cluster);
+    change(&cluster, 0, &["add-node", "g0", &address.replace("127.0.0.1", "localhost")]);
+    says(&cluster, "status", "5 of 5 healthy");
+    says(&cluster, "status", "its name is g4");
+    assert!(change(&cluster, 4, &["repo", "move", PATH, "--from=g1", "--to=g0"]).contains("its name is g4"));
+    change(&cluster, 0, &["decommission", "g1", "--wait-timeout=1m"]);
+    assert_eq!(data(&cluster, "g4"), data(&cluster, "g2"));
 }
 
 #[test]
@@ -101,4 +119,23 @@ fn erased_data_is_deleted_by_a_node_that_was_down() {
     assert!(change(&cluster, 0, &erase).contains("No deletion is pending on any node"));
     assert_eq!(["g1", "g2", "g3"].map(|node| data(&cluster, node)), ["", "", ""]);
     Client::of(&cluster, 0).put("next", &[]).unwrap();
+}
+
+#[test]
+fn a_repository_that_was_removed_without_its_data_can_be_added_again_and_erased() {
+    let cluster = sidecars::cluster(&[]);
+    change(&cluster, 0, &["repo", "remove", PATH]);
+    assert_ne!(data(&cluster, "g1"), "");
+    change(&cluster, 0, &["repo", "add", PATH]);
+    change(&cluster, 0, &["repo", "remove", PATH, "--data"]);
+    assert_eq!(["g1", "g2", "g3"].map(|node| data(&cluster, node)), ["", "", ""]);
+}
+
+#[test]
+fn a_plan_does_not_wait_for_the_sizes_of_a_frozen_service() {
+    let cluster = sidecars::cluster(&[]);
+    cluster.signal_service("g3", Signal::STOP);
+    let (code, said, errors) = cluster.ask(&["rebalance", "--dry-run", "--timeout=60"]);
+    cluster.signal_service("g3", Signal::CONT);
+    assert_eq!(code, 0, "{said}{errors}");
 }

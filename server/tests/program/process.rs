@@ -284,6 +284,9 @@ impl Cluster {
     pub(crate) fn has_process(&self, file: &str) -> bool {
         self.process(file).is_some()
     }
+    pub(crate) fn signal_service(&self, name: &str, signal: Signal) {
+        kill_process(self.process(name).unwrap(), signal).unwrap();
+    }
     pub(crate) fn signal_sidecar(&self, name: &str, signal: Signal) {
         kill_process(self.process(&format!("{name}/quorate")).unwrap(), signal).unwrap();
     }

@@ -2,7 +2,10 @@
 
 use super::Node;
 use crate::Snapshots;
-use futures_util::{TryStreamExt as _, future::ready};
+use futures_util::{
+    TryStreamExt as _,
+    future::{join, ready},
+};
 use quorate::rules::{ids::RepositoryId, placement::Space, sidecar::Usage};
 use std::{
     io,
@@ -17,6 +20,8 @@ use tokio::{
 
 /// The pause between two measurements, unless they would take more than a hundredth of the time.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The same for the disk, by which moves start.
+const DISK_INTERVAL: Duration = Duration::from_secs(1);
 const MEASUREMENT_MAX: Duration = Duration::from_secs(60);
 /// The number of sizes in one message.
 const PART: usize = 10_000;
@@ -46,14 +51,23 @@ impl Meter {
 
 /// Keeps the totals of the reports up to date.
 pub(super) async fn watch(node: Arc<Node>) {
-    loop {
-        let (meter, began) = (&node.meter, Instant::now());
-        meter.measure_disk().await;
-        let sum = meter.snapshots.sizes().try_fold(0, |sum: u64, (_, bytes)| ready(Ok(sum.saturating_add(bytes))));
-        let bytes = timeout(MEASUREMENT_MAX, sum).await.ok().and_then(Result::ok);
-        meter.last.send_modify(|usage| usage.bytes = bytes);
-        sleep(INTERVAL.max(began.elapsed().min(6 * INTERVAL / 10) * 100)).await;
-    }
+    let meter = &node.meter;
+    let disk = async {
+        while meter.directory.is_some() {
+            meter.measure_disk().await;
+            sleep(DISK_INTERVAL).await;
+        }
+    };
+    let repositories = async {
+        loop {
+            let began = Instant::now();
+            let sum = meter.snapshots.sizes().try_fold(0, |sum: u64, (_, bytes)| ready(Ok(sum.saturating_add(bytes))));
+            let bytes = timeout(MEASUREMENT_MAX, sum).await.ok().and_then(Result::ok);
+            meter.last.send_modify(|usage| usage.bytes = bytes);
+            sleep(INTERVAL.max(began.elapsed().min(6 * INTERVAL / 10) * 100)).await;
+        }
+    };
+    join(disk, repositories).await;
 }
 
 /// Passes the sizes of the repositories that this node has served to `send`, in at least one part; in none if the service knows no sizes.

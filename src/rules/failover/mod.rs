@@ -14,6 +14,8 @@ pub use batch::FailoverChange;
 #[cfg(feature = "runtime")]
 pub(crate) use handover::handover_delay;
 pub use planned::Stranded;
+#[cfg(feature = "runtime")]
+pub(crate) use planned::hand_over;
 pub use walk::Progress;
 #[doc(hidden)]
 pub use {

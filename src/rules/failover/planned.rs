@@ -2,7 +2,7 @@
 
 use super::{Batch, FailoverChange, FailoverFacts, FailoverRepository};
 use crate::rules::{
-    election::{Decision, ElectionFacts, Refusal, SwitchoverRefusal, check_switchover, follow, refusal},
+    election::{Decision, ElectionFacts, Refusal, check_switchover, follow, refusal},
     ids::{RelativePath, RepositoryId, Storage, Voter},
     inspection::Placement,
     settings::Settings,
@@ -51,18 +51,25 @@ pub fn reassign(
     to: &Storage,
     limit: usize,
 ) -> Vec<FailoverChange> {
-    let allowed = |one: &ElectionFacts| match check_switchover(one, settings, proposer, to) {
-        Ok(()) => true,
-        Err(
-            SwitchoverRefusal::NoReplica
-            | SwitchoverRefusal::NotCandidate(_)
-            | SwitchoverRefusal::Draining
-            | SwitchoverRefusal::Unassigned
-            | SwitchoverRefusal::Waits(_),
-        ) => false,
-    };
-    let fitting = facts.repositories.iter().filter(|led| allowed(&facts.election(led)));
+    let fitting = facts.repositories.iter().filter(|led| is_allowed(&facts.election(led), settings, proposer, to));
     fitting.take(limit).map(|led| change(led, to)).collect()
+}
+
+/// Returns the changes that give each of these repositories its `chosen` primary, where that is allowed.
+#[cfg(feature = "runtime")]
+pub(crate) fn hand_over(
+    facts: &FailoverFacts,
+    settings: &Settings,
+    proposer: &Voter,
+    chosen: &BTreeMap<RepositoryId, Storage>,
+) -> Vec<FailoverChange> {
+    let wanted = facts.repositories.iter().filter_map(|led| Some((led, chosen.get(&led.repository)?)));
+    let fitting = wanted.filter(|(led, to)| is_allowed(&facts.election(led), settings, proposer, to));
+    fitting.map(|(led, to)| change(led, to)).collect()
+}
+
+fn is_allowed(facts: &ElectionFacts, settings: &Settings, proposer: &Voter, to: &Storage) -> bool {
+    check_switchover(facts, settings, proposer, to).is_ok()
 }
 
 /// Returns the changes that make the primary of the whole virtual storage the primary of these repositories, too.

@@ -14,7 +14,7 @@ mod throttle;
 
 #[doc(hidden)]
 pub use plan::{Goal, PlacementFacts, plan};
-pub use plan::{Obstacle, Plan, Unplaced};
+pub use plan::{Handovers, Obstacle, Plan, Unplaced};
 pub use settings::{PlacementSettings, RebuildHalt};
 pub use step::Delay;
 #[doc(hidden)]
@@ -119,23 +119,27 @@ pub struct NodeCondition {
     pub is_configured: bool,
     /// Whether the quorum considers it healthy.
     pub is_up: bool,
+    /// Whether it is a sidecar that takes no orders from this supervisor, such as one that has another name.
+    pub is_silent: bool,
     /// Whether it is drained for maintenance.
     pub is_draining: bool,
-    /// Whether its priority allows it to be a primary.
-    pub may_lead: bool,
+    /// Its share of the primaries; 0: it is never one.
+    pub priority: u32,
     /// Whether it is being decommissioned, or has been.
     pub is_leaving: bool,
     /// Whether it has been down, and not drained, for longer than [`PlacementSettings::rebuild_delay`].
     pub is_dead: bool,
     /// `None`: it does not report its disk.
     pub space: Option<Space>,
+    /// Whether it is about to delete replicas, which its disk does not show yet.
+    pub is_freeing: bool,
 }
 
 impl NodeCondition {
     /// Whether replicas are moved there.
     #[must_use]
     pub fn takes_replicas(&self) -> bool {
-        self.is_up && !self.is_dead && !self.is_draining && !self.is_leaving
+        self.is_up && !self.is_silent && !self.is_dead && !self.is_draining && !self.is_leaving
     }
 
     /// Whether so many more bytes leave it within a watermark, in percent.

@@ -212,7 +212,7 @@ impl Situation<'_> {
         match &self.repository.fence {
             Some(fence) if fence.primary != *from => Step::Unassign,
             Some(_) if self.ready.contains(from) => {
-                let fits = |host: &&Storage| self.is(host, |node| node.may_lead && !node.is_draining);
+                let fits = |host: &&Storage| self.is(host, |node| node.priority > 0 && !node.is_draining);
                 let successor = to.iter().chain(self.remaining.intersection(&self.ready)).find(fits);
                 successor.map_or(Step::Wait(Delay::NoSuccessor), |to| Step::HandOver(to.clone()))
             }
@@ -255,7 +255,7 @@ mod tests {
             is_up: !"56".contains(digit),
             is_dead: digit == '6',
             is_leaving: digit == '7',
-            may_lead: digit != '8',
+            priority: u32::from(digit != '8'),
             ..NodeCondition::default()
         };
         let (repository, reason) = (RepositoryId(1), MoveReason::Operator);

@@ -14,7 +14,10 @@ use crate::{
         sidecar::Claim,
     },
     store::{Deleted, placement::Deletion},
-    supervisor::{removal::WRITES_STOP, switchover::Occasion},
+    supervisor::{
+        removal::WRITES_STOP,
+        switchover::{Occasion, RunningWrite},
+    },
     support::causes::Causes,
     telemetry,
 };
@@ -91,7 +94,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         let read = self.repository(&Target::Id(repository)).await?;
         let (primary, epoch) = (read.facts.primary.clone().ok_or(Error::NoPrimary)?, read.facts.epoch);
-        self.change_primary(read, &primary, epoch, Occasion { why: "switchover", drains: true, renews: true }).await?;
+        self.change_primary(
+            read,
+            &primary,
+            epoch,
+            Occasion { why: "switchover", writes: RunningWrite::Spare, renews: true },
+        )
+        .await?;
         if self.within(store.deletion_cancel(repository, storage)).await? { Ok(()) } else { Err(Error::Contended) }
     }
 

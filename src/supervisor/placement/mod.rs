@@ -170,11 +170,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 is_configured,
                 is_up: is_configured
                     && consensus.as_ref().is_some_and(|known| known.verdict(&node) == Verdict::Healthy),
+                is_silent: self.inner.sidecars.failure(&node).is_some(),
                 is_draining: attributes.draining,
-                may_lead: attributes.priority > 0,
+                priority: u32::try_from(attributes.priority).unwrap_or(0),
                 is_leaving: leaving.contains(&node),
                 is_dead: overdue.contains(&node) && !attributes.draining,
                 space: self.inner.sidecars.usage(&node).space,
+                is_freeing: records.deletions.contains_key(&node),
             };
             nodes.entry(node.virtual_storage).or_default().insert(node.storage, condition);
         }

@@ -9,10 +9,13 @@ use crate::{
         cache::Freshness,
         election::{Primary, Target},
         ids::{NodeId, VirtualStorage},
-        placement::{MoveReason, NodeCondition, PlacementSettings, Plan, Stage, Step, StoredMove, Throttle, next_step},
+        placement::{
+            Handovers, MoveReason, NodeCondition, PlacementSettings, Plan, Stage, Step, StoredMove, Throttle, next_step,
+        },
         time::Timestamp,
     },
     store::placement::{MoveChange, MoveStep, STARTED_MAX},
+    supervisor::switchover::{Occasion, RunningWrite},
     telemetry,
 };
 use futures_util::{FutureExt as _, StreamExt as _, future::join, stream};
@@ -30,6 +33,8 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// Pauses between plans that start nothing, and after errors.
 const REPLAN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// The pause after a handover has given way to a long write. Each attempt holds the other writes back.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
 /// Maximum number of moves that one plan stores for a virtual storage. The next plan has the rest.
 const QUEUED_MAX: usize = 10_000;
 /// Maximum number of steps in one transaction, for which writes to node libraries wait, and of calls to nodes at a time.
@@ -49,6 +54,8 @@ struct Mover {
     replan: Backoff,
     poll: Backoff,
     throttle: Throttle,
+    /// When moves have given way to a long write.
+    yielded: BTreeMap<i64, Instant>,
     /// Whether there were moves in the last round.
     is_active: bool,
 }
@@ -124,7 +131,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             (Step::Elect, _) => drop(self.lookup(&target, Freshness::Latest).await?),
             (Step::HandOver(to), of) => {
                 let expected = of.as_ref().and_then(|of| Some(of.fence.as_ref()?.epoch));
-                self.switchover(&target, &to, expected).await?;
+                let occasion = Occasion { why: "switchover", writes: RunningWrite::Spare, renews: false };
+                self.change_primary(self.repository(&target).await?, &to, expected, occasion).await?;
             }
             (Step::Wait(_) | Step::Forget(_), _) => {}
         }
@@ -134,8 +142,19 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
 impl Mover {
     fn new() -> Self {
-        let (now, (survey, trigger, planned_for, throttle, is_active)) = (Instant::now(), Default::default());
-        Self { began: now, survey, trigger, planned_for, plan_at: now, replan: REPLAN, poll: POLL, throttle, is_active }
+        let (now, (survey, trigger, planned_for, throttle, yielded, is_active)) = (Instant::now(), Default::default());
+        Self {
+            began: now,
+            survey,
+            trigger,
+            planned_for,
+            plan_at: now,
+            replan: REPLAN,
+            poll: POLL,
+            throttle,
+            yielded,
+            is_active,
+        }
     }
 
     /// Returns the pause before the next one.
@@ -181,7 +200,10 @@ impl Mover {
         let steps: Vec<Step> = moves.iter().map(|one| step_of(one, &survey)).collect();
         let can_start =
             moves.iter().zip(&steps).any(|(one, step)| one.stage == Stage::Waiting && !matches!(step, Step::Wait(_)));
-        let inputs = survey.each().map(|(id, node)| (id, NodeCondition { space: None, ..node.clone() })).collect();
+        let inputs = survey
+            .each()
+            .map(|(id, node)| (id, NodeCondition { space: None, is_freeing: false, ..node.clone() }))
+            .collect();
         let inputs = Some((settings.clone(), survey.is_paused, inputs));
         let has_planned =
             survey.records.moves.iter().any(|of| !of.has_started && MoveReason::AUTOMATIC.contains(&of.reason));
@@ -212,7 +234,8 @@ impl Mover {
         let (now, mut active, mut due) = (Timestamp(self.began.elapsed()), Vec::new(), Vec::new());
         let started = moves.iter().filter(|one| one.stage != Stage::Waiting).count();
         let mut may_start = started + settings.move_limit as usize <= STARTED_MAX as usize;
-        for (one, step) in moves.iter().zip(steps) {
+        self.yielded.retain(|_, since| since.elapsed() < HANDOVER_PAUSE);
+        for (one, step) in moves.iter().zip(steps).filter(|(one, _)| !self.yielded.contains_key(&one.id)) {
             if matches!(step, Step::Start(_)) {
                 // No move overtakes a more urgent one.
                 may_start = may_start && self.throttle.admits(now, settings, &active, &one.planned);
@@ -227,12 +250,20 @@ impl Mover {
             }
         }
         let results: Vec<_> = stream::iter(due).buffer_unordered(STEPS_MAX).collect().await;
-        let mut has_progress = results.iter().any(|(has_progress, _)| *has_progress);
-        let changes: Vec<MoveStep> = results.into_iter().filter_map(|(_, change)| change).collect();
+        let (mut has_progress, mut changes) = (false, Vec::new());
+        for result in results {
+            match result {
+                Prepared::Change(change) => changes.push(change),
+                Prepared::Progress => has_progress = true,
+                Prepared::Yielded(id) => _ = self.yielded.insert(id, Instant::now()),
+                Prepared::Nothing => {}
+            }
+        }
         for batch in changes.chunks(STEPS_MAX) {
             let store = at.placement_store()?;
             at.ensure_database_current()?;
             has_progress |= at.change(|| store.moves_advance(batch)).await? > 0;
+            at.inner.replications.claim_now();
         }
         Ok(has_progress)
     }
@@ -243,17 +274,27 @@ pub(super) fn step_of(stored: &StoredMove, survey: &Survey) -> Step {
     nodes.map_or(Step::End, |nodes| next_step(stored, nodes, survey.records.settings.watermark))
 }
 
-/// Returns whether the move has got further, and the change of its row that follows. After an error the next round tries again.
-async fn prepared<C: Clone + Send + Sync + 'static>(
-    at: &Supervisor<C>,
-    one: &StoredMove,
-    step: Step,
-) -> (bool, Option<MoveStep>) {
+/// What has come of a step, before any row is changed.
+enum Prepared {
+    Change(MoveStep),
+    Progress,
+    /// The move with this id has given way to a long write.
+    Yielded(i64),
+    /// The next round tries again.
+    Nothing,
+}
+
+async fn prepared<C: Clone + Send + Sync + 'static>(at: &Supervisor<C>, one: &StoredMove, step: Step) -> Prepared {
     let is_progress = matches!(step, Step::HandOver(_) | Step::Reclaim);
-    let change = at.prepare_step(one, step).await.inspect_err(|error| telemetry::move_step_failed(&one.planned, error));
     let epoch = one.repository.as_ref().and_then(|of| Some(of.fence.as_ref()?.epoch.to_i64()));
-    let stored = |change| MoveStep { id: one.id, repository: one.planned.repository, epoch, change };
-    (is_progress && change.is_ok(), change.ok().flatten().map(stored))
+    match at.prepare_step(one, step).await.inspect_err(|error| telemetry::move_step_failed(&one.planned, error)) {
+        Ok(Some(change)) => {
+            Prepared::Change(MoveStep { id: one.id, repository: one.planned.repository, epoch, change })
+        }
+        Ok(None) if is_progress => Prepared::Progress,
+        Err(Error::WritesRunning) if is_progress => Prepared::Yielded(one.id),
+        Ok(None) | Err(_) => Prepared::Nothing,
+    }
 }
 
 /// Replaces the waiting moves that follow from the state of the cluster. Returns whether there are any. `is_quiet`: no move runs.
@@ -274,6 +315,8 @@ async fn plan<C: Clone + Send + Sync + 'static>(
     }
     let moves: Vec<_> =
         plans.iter_mut().map(|(of, planned)| (of.clone(), std::mem::take(&mut planned.moves))).collect();
+    let handovers =
+        plans.iter_mut().map(|(of, planned)| (of.clone(), std::mem::take(&mut planned.handovers))).collect();
     at.inner.placement.unplaced.send_replace(plans);
     let is_empty = moves.iter().all(|(_, moves)| moves.is_empty());
     if !is_empty || records.moves.iter().any(|of| !of.has_started) {
@@ -288,20 +331,21 @@ async fn plan<C: Clone + Send + Sync + 'static>(
         at.start_moves(&of, &moves).await?;
     }
     if rebalance && is_empty && is_quiet {
-        spread_primaries(at, survey).await?;
+        spread_primaries(at, survey, handovers).await?;
     }
     Ok(!is_empty)
 }
 
 /// The end of a rebalancing.
-async fn spread_primaries<C: Clone + Send + Sync + 'static>(at: &Supervisor<C>, survey: &Survey) -> Result<(), Error> {
+async fn spread_primaries<C: Clone + Send + Sync + 'static>(
+    at: &Supervisor<C>,
+    survey: &Survey,
+    handovers: BTreeMap<VirtualStorage, Handovers>,
+) -> Result<(), Error> {
     let store = at.placement_store()?;
-    for of in survey.nodes.keys() {
-        if !at.plan_balance(of).await?.is_empty() {
-            if !at.within(store.mover_lease(&at.inner.name)).await? {
-                return Ok(());
-            }
-            at.balance(of, |_| {}).await?;
+    for (of, handovers) in handovers.into_iter().filter(|(_, handovers)| !handovers.is_empty()) {
+        if !at.within(store.mover_lease(&at.inner.name)).await? || !at.hand_over(&of, handovers).await? {
+            return Ok(());
         }
     }
     if survey.records.settings.rebalance_once {

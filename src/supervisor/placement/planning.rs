@@ -87,8 +87,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub async fn plan_move(&self, target: &Target, from: &Storage, to: &Storage) -> Result<Move, PlacementError> {
         let (survey, facts) = (self.survey().await?, self.repository(target).await?.facts);
         let (nodes, path) = (survey.of(&facts.virtual_storage)?, &facts.relative_path);
-        let node =
-            nodes.get(to).ok_or_else(|| Error::NodeNotFound(NodeId::new(facts.virtual_storage.clone(), to.clone())))?;
+        let id = NodeId::new(facts.virtual_storage.clone(), to.clone());
+        let node = nodes.get(to).ok_or_else(|| Error::NodeNotFound(id.clone()))?;
         let assigned: BTreeSet<Storage> = facts.assignments.iter().cloned().collect();
         let hosts = if assigned.is_empty() { self.configured(&facts.virtual_storage) } else { assigned.clone() };
         let names = hosts.iter().map(Storage::as_str).collect::<Vec<_>>().join(", ");
@@ -99,6 +99,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             return refused(format!("{path} has a replica on {to} already: it is on {names}"));
         } else if node.is_leaving {
             return refused(format!("{to} is being decommissioned"));
+        } else if let Some(why) = self.inner.sidecars.failure(&id).filter(|_| node.is_up) {
+            return refused(Error::Sidecar { storage: id.storage, why }.to_string());
         } else if !facts.up_to_date().iter().any(|source| nodes.get(source).is_some_and(|node| node.is_up)) {
             return refused(Delay::NoSource.to_string());
         }

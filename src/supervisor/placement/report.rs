@@ -90,7 +90,9 @@ pub enum MoveState {
     Queued,
     /// It waits for a replica or a node.
     Delayed(Delay),
-    /// The primary is moved, or the old replica taken off the record.
+    /// The primary is moved, once its running writes have ended.
+    HandingOver,
+    /// The old replica is taken off the record.
     Finishing,
 }
 
@@ -113,7 +115,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         let progress = |one: StoredMove| {
             let usual = if one.stage == Stage::Waiting { MoveState::Queued } else { MoveState::Finishing };
-            let state = if let Step::Wait(why) = step_of(&one, &survey) { MoveState::Delayed(why) } else { usual };
+            let state = match step_of(&one, &survey) {
+                Step::Wait(why) => MoveState::Delayed(why),
+                Step::HandOver(_) => MoveState::HandingOver,
+                _ => usual,
+            };
             let StoredMove { virtual_storage, planned, age, repository, .. } = one;
             Some(MoveProgress { virtual_storage, relative_path: repository?.relative_path, planned, state, age })
         };

@@ -13,12 +13,13 @@ use crate::{
     error::Error,
     rules::{
         election::{ElectionFacts, Target},
+        health::Verdict,
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
         quorum::WriteQuorum,
         sidecar::{Claim, Command, Report, Route, ToSidecar},
     },
 };
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, TryFutureExt as _, future::join_all, stream::FuturesUnordered};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::timeout;
 
@@ -135,12 +136,20 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// The sizes of a virtual storage's repositories, as its healthy nodes measure them now. Empty unless all of them can.
     pub(super) async fn sizes(&self, of: &VirtualStorage) -> Result<BTreeMap<RepositoryId, u64>, Error> {
         let (mut sizes, mut nodes) = (BTreeMap::<_, u64>::new(), self.quorum_healthy());
-        nodes.retain(|node| node.virtual_storage == *of);
+        nodes.retain(|node| node.virtual_storage == *of && self.inner.sidecars.failure(node).is_none());
         if !nodes.iter().all(|node| self.is_sidecar(node)) {
             return Ok(sizes);
         }
         let measure = async |node: NodeId| {
-            let measured = timeout(MEASUREMENT_MAX, self.inner.sidecars.request(&node, ToSidecar::Measure)).await;
+            let mut consensus = self.consensus();
+            let fails =
+                consensus.wait_for(|now| now.as_ref().is_some_and(|now| now.verdict(&node) == Verdict::Unhealthy));
+            let measured = tokio::select! {
+                biased;
+                measured = timeout(MEASUREMENT_MAX, self.inner.sidecars.request(&node, ToSidecar::Measure)) => measured,
+                // A frozen service never responds.
+                Ok(()) = fails.map_ok(drop) => return Ok(Some(Vec::new())),
+            };
             let measured = measured.unwrap_or_else(|_| Err(format!("no response within {MEASUREMENT_MAX:?}")));
             measured.map_err(|why| Error::Sidecar {
                 storage: node.storage,

@@ -10,7 +10,11 @@ use crate::{
         sidecar::{Claim, HandOver, Order, Reply, Request, RequestKind, hand_over},
     },
     store::ElectionSnapshot,
-    supervisor::{Supervisor, Written, removal::LOST, switchover::Occasion},
+    supervisor::{
+        Supervisor, Written,
+        removal::LOST,
+        switchover::{Occasion, RunningWrite},
+    },
 };
 use std::{collections::BTreeSet, time::Duration};
 
@@ -51,7 +55,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 let proposer = self.voter().ok_or(Error::Stopped)?;
                 match hand_over(facts, &read.settings.settings, &proposer, &wanted) {
                     HandOver::Elect => {
-                        let occasion = Occasion { why: "handed_over", drains: false, renews: true };
+                        let occasion = Occasion { why: "handed_over", writes: RunningWrite::Ignore, renews: true };
                         self.change_primary(read, &wanted, primary.epoch, occasion).await?;
                     }
                     HandOver::StepAside => {
@@ -80,7 +84,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     async fn overrule(&self, node: &NodeId, forgotten: &Claim, read: ElectionSnapshot) -> Result<Option<Order>, Error> {
         let is_compared = self.inner.shared.comparison.borrow().nodes.contains_key(node);
         if let Some(primary) = read.facts.primary.clone().filter(|_| is_compared) {
-            let (epoch, occasion) = (read.facts.epoch, Occasion { why: "forgotten", drains: false, renews: true });
+            let (epoch, occasion) =
+                (read.facts.epoch, Occasion { why: "forgotten", writes: RunningWrite::Ignore, renews: true });
             // If it is unfit, an election is due.
             _ = self.change_primary(read, &primary, epoch, occasion).await;
         }

@@ -101,6 +101,11 @@ impl Streams {
         self.with(node, |sidecar| sidecar.send(ToSidecar::Order(path.to_owned(), order)));
     }
 
+    /// Why its last stream has ended, until a new one has a report.
+    pub(in crate::supervisor) fn failure(&self, node: &NodeId) -> Option<String> {
+        self.with(node, |sidecar| sidecar.report.as_ref().err().filter(|why| *why != NOT_CONNECTED).cloned())
+    }
+
     /// By its last report.
     pub(in crate::supervisor) fn usage(&self, node: &NodeId) -> Usage {
         self.with(node, |sidecar| Some(sidecar.report.as_ref().ok()?.usage)).unwrap_or_default()

@@ -25,7 +25,7 @@ pub(super) async fn rebalance<C: Clone + Send + Sync + 'static>(
     at: Supervisor<C>,
     continuous: Option<bool>,
 ) -> Result<Prepared, Refusal> {
-    let (mut plans, mut primaries, settings) = (Vec::new(), 0, at.placement_report().await?.settings);
+    let (mut plans, settings) = (Vec::new(), at.placement_report().await?.settings);
     if continuous == Some(settings.rebalance) {
         return Ok(Prepared::nothing(format!(
             "Continuous rebalancing is {} already.",
@@ -34,11 +34,10 @@ pub(super) async fn rebalance<C: Clone + Send + Sync + 'static>(
     }
     for of in at.config().virtual_storages.iter().filter(|_| continuous != Some(false)) {
         plans.push(at.plan_rebalance(&of.name).await?);
-        primaries += at.plan_balance(&of.name).await?.values().sum::<u64>();
     }
     let (extent, is_even) = (extent(&plans, &settings), plans.iter().all(|plan| plan.moves.is_empty()));
     let text = match continuous {
-        None if is_even && primaries == 0 => {
+        None if is_even && plans.iter().all(|plan| plan.handovers.is_empty()) => {
             return Ok(Prepared::nothing("Replicas and primaries are as even as they can be.".to_owned()));
         }
         None => format!("{extent}. Then the primaries are spread."),

@@ -11,6 +11,10 @@ use std::{borrow::Borrow, cmp::Reverse, collections::BTreeMap};
 /// Added to each size, so that empty repositories are spread, too, and all by count if no size is known.
 const BASE_WEIGHT: u64 = 1_024;
 
+/// A rebalancing fills no disk nearer to the watermark than this, in percent. Replicas grow, and may take more room than their size, so one
+/// that just fits would soon move again.
+const HEADROOM: u8 = 5;
+
 /// The position of a node in [`Layout::nodes`].
 pub(super) type Place = usize;
 
@@ -27,6 +31,9 @@ pub(super) struct Repository {
     pub(super) id: RepositoryId,
     pub(super) bytes: u64,
     pub(super) hosts: Vec<Place>,
+    pub(super) primary: Option<Place>,
+    /// Whether all hosts are up to date, and none is being replaced.
+    pub(super) is_in_sync: bool,
     /// Whether an up-to-date replica is on a healthy node.
     pub(super) has_source: bool,
     /// Whether it has no assignments, and so a replica on every node.
@@ -101,11 +108,19 @@ impl Layout {
             let [from, to] = [from, to].map(|storage| storage.as_ref().map(|storage| self.place(storage)));
             hosts.retain(|host| ![from, to].contains(&Some(*host)));
             hosts.extend(to);
+            from.and_then(|from| self.nodes.get_mut(from))
+                .into_iter()
+                .for_each(|node| node.condition.is_freeing = true);
             let space = to.and_then(|to| self.nodes.get_mut(to)?.condition.space.as_mut());
             space.into_iter().for_each(|space| space.used = space.used.saturating_add(bytes));
         }
         let is_up = |storage| self.places.get(storage).is_some_and(|place| self.is(*place, |node| node.is_up));
-        let repository = Repository { id, bytes, hosts, has_source: state.up_to_date.iter().any(is_up), is_everywhere };
+        let has_source = state.up_to_date.iter().any(is_up);
+        let is_current =
+            |host: &Place| self.nodes.get(*host).is_some_and(|node| state.up_to_date.contains(&node.storage));
+        let is_in_sync = running.is_none() && hosts.iter().all(is_current);
+        let primary = state.primary.as_ref().map(|storage| self.place(storage));
+        let repository = Repository { id, bytes, hosts, primary, is_in_sync, has_source, is_everywhere };
         for host in &repository.hosts {
             self.nodes
                 .get_mut(*host)
@@ -137,8 +152,13 @@ impl Layout {
         count(repository.hosts.iter().filter(|host| Some(**host) != except && self.zone(**host) == zone))
     }
 
-    pub(super) fn has_room(&self, place: Place, repository: &Repository) -> bool {
-        self.is(place, |node| node.has_room(repository.bytes, self.watermark))
+    /// The watermark for the targets of a rebalancing.
+    pub(super) fn low_watermark(&self) -> u8 {
+        self.watermark.saturating_sub(HEADROOM.min(100_u8.saturating_sub(self.watermark)))
+    }
+
+    pub(super) fn has_room(&self, place: Place, repository: &Repository, watermark: u8) -> bool {
+        self.is(place, |node| node.has_room(repository.bytes, watermark))
     }
 
     /// The nodes that take replicas, and have none of this repository.
@@ -148,8 +168,8 @@ impl Layout {
     }
 
     /// The best place for a new replica, which replaces the one on `from`.
-    pub(super) fn best_target(&self, repository: &Repository, from: Option<Place>) -> Option<Place> {
-        let fitting = self.candidates(repository).filter(|place| self.has_room(*place, repository));
+    pub(super) fn best_target(&self, repository: &Repository, from: Option<Place>, watermark: u8) -> Option<Place> {
+        let fitting = self.candidates(repository).filter(|place| self.has_room(*place, repository, watermark));
         fitting.min_by_key(|place| (self.beside(repository, *place, from), self.load(*place)))
     }
 
@@ -164,7 +184,8 @@ impl Layout {
             node.load = operation(node.load, repository.weight());
             node.condition.space.iter_mut().for_each(|space| space.used = operation(space.used, repository.bytes));
         }
-        let (changes, mut new) = (self.changes.entry(position).or_default(), Change { from, to, reason });
+        let changes = self.changes.entry(position).or_insert_with(|| Vec::with_capacity(1));
+        let mut new = Change { from, to, reason };
         while let Some(at) = changes
             .iter()
             .position(|old| (old.to.is_some() && old.to == new.from) || (old.from.is_some() && old.from == new.to))
@@ -185,6 +206,10 @@ impl Layout {
                 .entry(position)
                 .or_insert_with(|| vec![Change { from: None, to: None, reason: MoveReason::Factor }]);
         }
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.changes.values().any(|changes| !changes.is_empty())
     }
 
     /// Unassigned replicas are removed from nodes that leave, and `with_surplus` from all.

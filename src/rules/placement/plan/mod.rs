@@ -1,9 +1,10 @@
 //! Placement: facts in, moves out, each with its reason. Zones come first, then free space, then evenness.
 //!
 //! The plan is stable: run again on its result, it moves nothing. `layout` holds the replicas while they are moved on paper, `required`
-//! makes the moves that nodes and operators force, and `rebalance` the others.
+//! makes the moves that nodes and operators force, and `rebalance` the others. `primaries` spreads those when no replica is left to move.
 
 mod layout;
+mod primaries;
 mod rebalance;
 mod required;
 
@@ -39,11 +40,14 @@ pub struct PlacementFacts<'a> {
 pub struct Goal<'a> {
     /// Replace the replicas of dead nodes.
     pub rebuild: bool,
-    /// Spread replicas over zones and nodes.
+    /// Spread replicas over zones and nodes, and then primaries.
     pub rebalance: bool,
     /// Give these repositories this number of replicas.
     pub factor: Option<(&'a BTreeSet<RepositoryId>, u32)>,
 }
+
+/// By their present primary: repositories, each with its next one.
+pub type Handovers = BTreeMap<Storage, BTreeMap<RepositoryId, Storage>>;
 
 /// The result of placement.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -51,6 +55,8 @@ pub struct Goal<'a> {
 pub struct Plan {
     /// The most urgent first. Those of one repository are made in this order.
     pub moves: Vec<Move>,
+    /// The end of a rebalancing. Empty while replicas are to move, which moves primaries, too.
+    pub handovers: Handovers,
     /// The number of replicas that need a place, and have none.
     pub unplaced: u64,
     /// The first 100 of them.
@@ -113,6 +119,9 @@ pub fn plan(
     loop {
         let mut plan = required::moves(&mut layout, goal);
         if !goal.rebalance || !rebalance::moves(&mut layout) {
+            if goal.rebalance && !layout.has_changes() {
+                plan.handovers = primaries::handovers(&layout);
+            }
             plan.moves = layout.into_moves(goal.rebalance);
             return plan;
         }

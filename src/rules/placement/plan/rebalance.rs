@@ -8,7 +8,7 @@ use crate::rules::placement::{MoveReason, NodeCondition};
 use std::{cmp::Reverse, collections::BTreeSet};
 
 /// Two nodes are even if their loads differ by at most the mean divided by this.
-const TOLERANCE: u64 = 20;
+pub(super) const TOLERANCE: u64 = 20;
 
 /// Returns whether anything has moved.
 pub(super) fn moves(layout: &mut Layout) -> bool {
@@ -41,11 +41,12 @@ fn may_move(layout: &Layout, repository: &Repository) -> bool {
 fn misplaced(layout: &Layout, repository: &Repository, has_zones: bool) -> Option<(Place, Place, MoveReason)> {
     let better = |from: Place| {
         let crowd = layout.beside(repository, from, Some(from));
-        let is_full = repository.bytes > 0 && !layout.is(from, |node| node.has_room(0, layout.watermark));
+        let is_full =
+            repository.bytes > 0 && !layout.is(from, |node| node.is_freeing || node.has_room(0, layout.watermark));
         if !is_full && (crowd == 0 || !has_zones) {
             return None;
         }
-        let to = layout.best_target(repository, Some(from))?;
+        let to = layout.best_target(repository, Some(from), layout.low_watermark())?;
         let there = layout.beside(repository, to, Some(from));
         let reason = (there < crowd).then_some(MoveReason::Zone);
         Some((from, to, reason.or((is_full && there == crowd).then_some(MoveReason::Watermark))?))
@@ -110,33 +111,46 @@ impl Loads {
         amount: u64,
         may_overshoot: bool,
     ) -> Option<bool> {
-        let mut own = std::mem::take(self.replicas.get_mut(from)?);
-        own.sort_unstable();
-        let (mut left, mut moved, mut smallest, mut is_open) = (amount, Vec::new(), None, false);
-        for position in &own {
-            let Some(repository) = layout.repositories.get(*position) else { continue };
-            if layout.beside(repository, to, Some(from)) > layout.beside(repository, from, Some(from)) {
+        let own = self.replicas.get_mut(from)?;
+        own.sort();
+        let weight =
+            |layout: &Layout, position: &usize| layout.repositories.get(*position).map_or(0, Repository::weight);
+        let keeps_zones =
+            |layout: &Layout, of: &Repository| layout.beside(of, to, Some(from)) <= layout.beside(of, from, Some(from));
+        let fits = |layout: &Layout, position: &usize| {
+            let fits = |of: &Repository| {
+                keeps_zones(layout, of) && !of.hosts.contains(&to) && layout.has_room(to, of, layout.low_watermark())
+            };
+            layout.repositories.get(*position).is_some_and(fits)
+        };
+        // The index from which on none weighs more than `most`.
+        let up_to =
+            |layout: &Layout, rest: &[usize], most| rest.partition_point(|position| weight(layout, position) > most);
+        own.iter().filter_map(|position| layout.repositories.get(*position)).find(|of| keeps_zones(layout, of))?;
+        let (mut left, mut moved, mut rest) = (amount, Vec::new(), own.as_slice());
+        while let Some((position, later)) = rest.split_first() {
+            if weight(layout, position) > left {
+                rest = rest.split_at(up_to(layout, rest, left)).1;
                 continue;
             }
-            is_open = true;
-            if repository.hosts.contains(&to) || !layout.has_room(to, repository) {
-                continue;
-            }
-            if let Some(rest) = left.checked_sub(repository.weight()) {
-                left = rest;
+            rest = later;
+            if fits(layout, position) {
+                left = left.saturating_sub(weight(layout, position));
                 layout.apply(*position, Some(from), Some(to), MoveReason::Balance);
                 moved.push(*position);
-            } else if repository.weight() <= amount.saturating_add(amount / 2) {
-                smallest = Some(*position);
             }
         }
-        if let Some(position) = smallest.filter(|_| may_overshoot && moved.is_empty()) {
-            layout.apply(position, Some(from), Some(to), MoveReason::Balance);
-            moved.push(position);
+        if may_overshoot && moved.is_empty() {
+            let larger = own.iter().take(up_to(layout, own, amount)).rev();
+            let mut worth_it =
+                larger.take_while(|position| weight(layout, position) <= amount.saturating_add(amount / 2));
+            moved.extend(worth_it.find(|position| fits(layout, position)));
+            moved.iter().for_each(|position| layout.apply(*position, Some(from), Some(to), MoveReason::Balance));
         }
-        own.retain(|position| moved.binary_search(position).is_err());
-        *self.replicas.get_mut(from)? = own;
-        self.replicas.get_mut(to)?.extend(&moved);
-        is_open.then_some(!moved.is_empty())
+        if !moved.is_empty() {
+            own.retain(|position| moved.binary_search(position).is_err());
+            self.replicas.get_mut(to)?.extend(&moved);
+        }
+        Some(!moved.is_empty())
     }
 }

@@ -69,8 +69,10 @@ fn replacement(layout: &Layout, repository: &Repository, from: Place) -> Result<
     // If the zone's other replicas are only down, the new one may join them.
     let keeps_zones = |place: &Place| is_empty(*place) || (is_dark(*place) && !is_empty(from));
     let mut fitting = layout.candidates(repository).filter(keeps_zones);
-    let best =
-        fitting.clone().filter(|place| layout.has_room(*place, repository)).min_by_key(|place| layout.load(*place));
+    let best = fitting
+        .clone()
+        .filter(|place| layout.has_room(*place, repository, layout.watermark))
+        .min_by_key(|place| layout.load(*place));
     best.map(Some).ok_or_else(|| if fitting.next().is_some() { Obstacle::NoSpace } else { Obstacle::TooFewZones })
 }
 
@@ -82,7 +84,7 @@ fn target(layout: &Layout, repository: &Repository, from: Option<Place>) -> Resu
     if !repository.has_source {
         return Err(Obstacle::NoSource);
     }
-    layout.best_target(repository, from).ok_or_else(|| {
+    layout.best_target(repository, from, layout.watermark).ok_or_else(|| {
         if layout.candidates(repository).next().is_some() { Obstacle::NoSpace } else { Obstacle::TooFewNodes }
     })
 }
