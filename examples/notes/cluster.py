@@ -1,5 +1,6 @@
 """For the drills: PostgreSQL, three supervisors with routers and three sidecars, on loopback."""
 
+import argparse
 import http.client
 import json
 import os
@@ -10,8 +11,9 @@ import socket
 import sqlite3
 import subprocess
 import sys
+import tempfile
 import time
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from grpc_tools import protoc
@@ -43,6 +45,35 @@ def generate(folder):
     if protoc.main(["protoc", f"-I{HERE}", f"-I{snapshot}", *outputs, "notes.proto", "snapshot.proto"]):
         sys.exit("protoc has failed")
     sys.path.append(str(folder))
+
+
+def parser(description):
+    """With the arguments that `prepared` needs."""
+    parser = argparse.ArgumentParser(description=description)
+    parser.add_argument("program", type=lambda name: Path(shutil.which(name) or name).resolve(), help="quorate")
+    parser.add_argument("--port", type=int, default=26000, help="the first of 27 ports (%(default)s)")
+    parser.add_argument("--logs", type=Path, help="a directory to keep the logs in")
+    return parser
+
+
+@contextmanager
+def prepared(given, commands=False):
+    """Yield a cluster that has not started, and remove it afterwards. A `Failure` ends the program."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with tempfile.TemporaryDirectory(prefix="notes-") as folder:
+        generate(folder)
+        cluster = Cluster(given.program, Path(folder), given.port, commands)
+        try:
+            yield cluster
+        except Failure as failure:
+            sys.exit(f"FAILED: {failure}\n{cluster.run('status').stdout}{cluster.run('moves').stdout}")
+        finally:
+            cluster.stop()
+            if given.logs:
+                given.logs.mkdir(parents=True, exist_ok=True)
+                for log in cluster.folder.glob("*.log"):
+                    shutil.copy(log, given.logs)
+    print("No call failed, and no acknowledged write was lost or duplicated.")
 
 
 class Cluster:

@@ -4,7 +4,6 @@
 Fails for lost or duplicated writes, failed calls and missing repairs, never for timing.
 """
 
-import argparse
 import itertools
 import os
 import re
@@ -13,8 +12,6 @@ import signal
 import sqlite3
 import statistics
 import subprocess
-import sys
-import tempfile
 import threading
 import time
 from collections import Counter, namedtuple
@@ -23,7 +20,7 @@ from pathlib import Path
 
 import grpc
 
-from cluster import NODES, TENANT, Cluster, Failure, generate, wait
+from cluster import NODES, TENANT, Failure, parser, prepared, wait
 
 RATE = 20
 NOTE = 20_000  # The bytes of a note that only takes up room.
@@ -306,38 +303,24 @@ class Drills:
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("program", type=lambda name: Path(shutil.which(name) or name).resolve(), help="quorate")
-    parser.add_argument("drills", nargs="*", metavar="drill", help=f"of {', '.join(Drills.NAMES)}; default: all")
-    parser.add_argument("--commands", action="store_true", help="take snapshots by commands, not by gRPC methods")
-    parser.add_argument("--megabytes", type=int, default=400, help="the tenant's size (%(default)s)")
-    parser.add_argument("--upload", type=int, default=100, help="the upload's size in MB (%(default)s)")
-    parser.add_argument("--outage", type=int, default=300, help="seconds without PostgreSQL (%(default)s)")
-    parser.add_argument("--port", type=int, default=26000, help="the first of 27 ports (%(default)s)")
-    parser.add_argument("--logs", type=Path, help="a directory to keep the logs in")
-    given = parser.parse_intermixed_args()
+    arguments = parser(__doc__)
+    arguments.add_argument("drills", nargs="*", metavar="drill", help=f"of {', '.join(Drills.NAMES)}; default: all")
+    arguments.add_argument("--commands", action="store_true", help="take snapshots by commands, not by gRPC methods")
+    arguments.add_argument("--megabytes", type=int, default=400, help="the tenant's size (%(default)s)")
+    arguments.add_argument("--upload", type=int, default=100, help="the upload's size in MB (%(default)s)")
+    arguments.add_argument("--outage", type=int, default=300, help="seconds without PostgreSQL (%(default)s)")
+    given = arguments.parse_intermixed_args()
     if unknown := set(given.drills) - set(Drills.NAMES):
-        parser.error(f"no such drill: {', '.join(unknown)}")
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(prefix="notes-") as folder:
-        generate(folder)
-        cluster = Cluster(given.program, Path(folder), given.port, given.commands)
+        arguments.error(f"no such drill: {', '.join(unknown)}")
+    with prepared(given, given.commands) as cluster:
         drills = Drills(cluster, given)
         try:
             cluster.start()
             names = ["existing", *(name for name in given.drills or Drills.NAMES if name != "existing")]
             if failed := [name for name in names if not drills.run(name)]:
                 raise Failure(", ".join(failed))
-        except Failure as failure:
-            sys.exit(f"FAILED: {failure}\n{cluster.run('status').stdout}")
         finally:
             drills.client.ended.set()
-            cluster.stop()
-            if given.logs:
-                given.logs.mkdir(parents=True, exist_ok=True)
-                for log in cluster.folder.glob("*.log"):
-                    shutil.copy(log, given.logs)
-    print("No call failed, and no acknowledged write was lost or duplicated.")
 
 
 if __name__ == "__main__":

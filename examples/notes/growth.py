@@ -1,27 +1,25 @@
 #!/usr/bin/env python3
 """Grow a cluster of the notes service from three nodes to six while clients write. Then one dies, and one is retired.
 
+At the end a primary moves during a large upload.
 Fails for failed calls, lost or duplicated writes, data that is left behind, uneven nodes and needless copies.
 """
 
-import argparse
 import itertools
 import os
 import random
-import shutil
 import signal
-import sys
-import tempfile
 import threading
 import time
 from collections import Counter
-from pathlib import Path
 
 import grpc
 
-from cluster import LATER, NODES, Cluster, Failure, generate, wait
+from cluster import LATER, NODES, Failure, parser, prepared, wait
 
 NOTE = 20_000  # The bytes of a note that only takes up room.
+UPLOAD = 5_000  # The notes of a large call: 100 MB.
+UPLOAD_SECONDS = 8
 WRITERS = 4
 RATE = 10  # Of each writer.
 
@@ -43,10 +41,10 @@ class Clients:
     def options(self, tenant):
         return {"metadata": [("x-tenant", tenant), ("authorization", self.cluster.authorization)], "timeout": 120}
 
-    def fill(self):
-        for tenant, notes in self.tenants.items():
-            batches = (self.pb.Batch(notes=[self.pb.Note(body=os.urandom(NOTE))]) for _ in range(notes))
-            self.stubs[0].Upload(batches, **self.options(tenant))
+    def upload(self, tenant, numbers):
+        """One call, with a large note for each number."""
+        batches = (self.pb.Batch(notes=[self.pb.Note(body=os.urandom(NOTE))]) for _ in numbers)
+        self.stubs[0].Upload(batches, **self.options(tenant))
 
     def run(self):
         while not self.ended.wait(1 / RATE):
@@ -108,6 +106,10 @@ class Growth:
         uneven = max(abs(one * len(held) / sum(held.values()) - 1) for one in held.values())
         print(f"{name}: {took:.1f} s; {copied:.0f} MB copied, {copied / necessary:.2f} times what was necessary")
         print(f"  MB: {', '.join(f'{node} {one:.0f}' for node, one in held.items())}; {uneven:.1%} from even")
+        led = Counter()
+        for tenant, notes in self.clients.tenants.items():
+            led[self.cluster.explain(tenant)["primary"]] += notes * NOTE / 1e6
+        print(f"  MB as primary: {', '.join(f'{node} {led[node]:.0f}' for node in self.alive)}")
         print(f"  {len(self.clients.seconds)} writes and reads, longest {max(self.clients.seconds):.2f} s", flush=True)
         if self.clients.errors or self.copied() > 1.2 * self.necessary or uneven > 0.1:
             raise Failure(f"{name}: {Counter(self.clients.errors) or 'see the figures'}")
@@ -140,6 +142,31 @@ class Growth:
         self.do("remove-node", "g1")
         return held
 
+    def move_during_upload(self, tenant):
+        """A router cannot repeat such a call, and it takes longer than a handover waits."""
+        known = self.cluster.explain(tenant)
+        hosts = {replica["storage"] for replica in known["replicas"]}
+        places = [f"--from={known['primary']}", f"--to={min(set(self.alive) - hosts)}"]
+
+        def numbers():
+            yield from range(UPLOAD // 2)
+            self.do("repo", "move", tenant, *places, "--no-wait")
+            wait("the handover is due", lambda: "running writes" in self.cluster.run("moves").stdout)
+            for number in range(UPLOAD // 2):
+                yield number
+                time.sleep(UPLOAD_SECONDS / (UPLOAD // 2))
+
+        self.do("rebalance", "--off")
+        start = time.monotonic()
+        try:
+            self.clients.upload(tenant, numbers())
+        except grpc.RpcError as error:
+            raise Failure(f"the upload, {error.code().name}: {error.details()}") from error
+        self.clients.tenants[tenant] += UPLOAD
+        uploaded = time.monotonic() - start
+        wait("it has moved", self.rests)
+        print(f"a primary moves during an upload of {uploaded:.1f} s: {time.monotonic() - start:.1f} s")
+
     def settle(self, tenant):
         wait("all are in sync", lambda: self.cluster.explain(tenant).get("availability", {}).get("copies") == 3)
 
@@ -159,7 +186,7 @@ class Growth:
         self.do("settings", "watermark=100", "rebuild_delay=5s")
         for tenant in self.clients.tenants:
             self.do("repo", "add", tenant)
-        self.clients.fill()
+            self.clients.upload(tenant, range(self.clients.tenants[tenant]))
         for tenant in self.clients.tenants:
             self.settle(tenant)
         # The first imports were of empty tenants.
@@ -171,6 +198,7 @@ class Growth:
         self.measure("g2 dies", self.die)
         self.measure("g1 is retired", self.retire)
         print(f"in all: {self.copied() / self.necessary:.2f} times what was necessary")
+        self.move_during_upload(min(self.clients.tenants, key=self.clients.tenants.get))
         self.clients.ended.set()
         for thread in self.clients.threads:
             thread.join()
@@ -181,32 +209,18 @@ class Growth:
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("program", type=lambda name: Path(shutil.which(name) or name).resolve(), help="quorate")
-    parser.add_argument("--megabytes", type=int, default=560, help="the size of all tenants (%(default)s)")
-    parser.add_argument("--port", type=int, default=26000, help="the first of 27 ports (%(default)s)")
-    parser.add_argument("--logs", type=Path, help="a directory to keep the logs in")
-    given = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    arguments = parser(__doc__)
+    arguments.add_argument("--megabytes", type=int, default=560, help="the size of all tenants (%(default)s)")
+    given = arguments.parse_args()
     weights = [1 / (rank + 5) for rank in range(30)]
     notes = (round(weight / sum(weights) * given.megabytes * 1e6 / NOTE) for weight in weights)
-    with tempfile.TemporaryDirectory(prefix="notes-") as folder:
-        generate(folder)
-        cluster = Cluster(given.program, Path(folder), given.port, commands=False)
+    with prepared(given) as cluster:
         clients = Clients(cluster, {f"tenant-{rank}": count for rank, count in enumerate(notes)})
         try:
             cluster.start()
             Growth(cluster, clients).run()
-        except Failure as failure:
-            sys.exit(f"FAILED: {failure}\n{cluster.run('status').stdout}{cluster.run('moves').stdout}")
         finally:
             clients.ended.set()
-            cluster.stop()
-            if given.logs:
-                given.logs.mkdir(parents=True, exist_ok=True)
-                for log in cluster.folder.glob("*.log"):
-                    shutil.copy(log, given.logs)
-    print("No call failed, and no acknowledged write was lost or duplicated.")
 
 
 if __name__ == "__main__":
