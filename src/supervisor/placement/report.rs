@@ -118,7 +118,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             let state = match step_of(&one, &survey) {
                 Step::Wait(why) => MoveState::Delayed(why),
                 Step::HandOver(_) => MoveState::HandingOver,
-                _ => usual,
+                Step::Start(_)
+                | Step::Reclaim
+                | Step::Elect
+                | Step::Unassign
+                | Step::Forget(_)
+                | Step::RollBack(_)
+                | Step::End => usual,
             };
             let StoredMove { virtual_storage, planned, age, repository, .. } = one;
             Some(MoveProgress { virtual_storage, relative_path: repository?.relative_path, planned, state, age })
