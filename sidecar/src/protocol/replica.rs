@@ -10,7 +10,11 @@ use super::{
     primary::{self, Primary, Queue},
     takeover::Takeover,
 };
-use quorate::rules::{ids::Storage, time::Timestamp};
+use quorate::rules::{
+    epoch::{Era, FactsVersion},
+    ids::Storage,
+    time::Timestamp,
+};
 use std::{mem, time::Duration};
 
 /// Maximum number of calls that wait for their turn, together with reads in progress.
@@ -19,6 +23,8 @@ const CALLS_MAX: usize = 16_384;
 const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
 /// How long a primary lacks replicas before it tells a supervisor, and the pause before it does so again.
 const ISOLATED_FOR: Duration = Duration::from_secs(1);
+/// Makes the next route replace the present one. A restored database counts its versions from an earlier one, in the same era.
+const BEFORE_ALL: (Era, FactsVersion) = (Era(i64::MIN), FactsVersion(i64::MIN));
 
 /// One repository on one node.
 pub struct Replica<B> {
@@ -175,7 +181,11 @@ impl<B: Clone> Replica<B> {
             (Input::Reply(id, reply), Role::Primary(primary)) => {
                 primary.confirmation.reply(step, local, &primary.route, id, reply)
             }
-            (Input::Comparison, Role::Primary(primary)) => primary.confirmation.comparison(),
+            (Input::Comparison, Role::Takeover(takeover)) => takeover.route.version = BEFORE_ALL,
+            (Input::Comparison, Role::Primary(primary)) => {
+                primary.route.version = BEFORE_ALL;
+                primary.confirmation.comparison();
+            }
             (
                 Input::Timer
                 | Input::Snapshot(..)

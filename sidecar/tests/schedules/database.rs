@@ -41,7 +41,7 @@ pub struct Database {
     pub forgets_next: bool,
     /// Nodes that are no hosts any more, and whose data is still to be deleted.
     pub deleting: BTreeSet<usize>,
-    commits: i64,
+    pub commits: i64,
     restores: i64,
     epochs: i64,
 }

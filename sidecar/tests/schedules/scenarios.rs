@@ -86,6 +86,22 @@ fn a_replica_that_is_no_host_any_more_gets_no_data() {
 }
 
 #[test]
+fn a_replica_that_a_restore_makes_a_host_again_joins_within_the_same_era() {
+    let mut world = cluster();
+    world.database.commits += 100;
+    world.reassign(2);
+    assert!(world.run_until(ms(5_000), |world| world.database.deleting.is_empty()));
+    // An idle primary would forget its route.
+    world.begin(write(500), ms(5_000));
+    world.run_for(ms(100));
+    world.database.commits -= 100;
+    world.deliver(0, Input::Comparison);
+    world.reassign(2);
+    saturated(&mut world, 200, 5, |world| world.is_in_sync(2));
+    assert!(world.is_in_sync(2));
+}
+
+#[test]
 fn a_retry_is_not_executed_again_after_the_only_log_was_lost() {
     let mut world = World::new(1, 1, false, false);
     recovers(&mut world);
