@@ -15,8 +15,10 @@ BEGIN
     IF collected IS NULL THEN
         PERFORM pg_notify(quorate_scoped(what), about);
     ELSE
-        PERFORM set_config('quorate.notifications', (collected::jsonb || jsonb_build_array(jsonb_build_array(what, (
-            CASE WHEN what = 'votes' THEN '{}' ELSE about::jsonb END || jsonb_build_object('change', line))::text)))::text, true);
+        -- Appended as text: parsing the list for each entry would take quadratic time.
+        collected := set_config('quorate.notifications', CASE WHEN collected = '[]' THEN '[' ELSE left(collected, -1) || ',' END
+            || json_build_array(what, (CASE WHEN what = 'votes' THEN '{}' ELSE about::jsonb END
+                                       || jsonb_build_object('change', line))::text) || ']', true);
     END IF;
 END $$;
 COMMENT ON FUNCTION quorate_announce IS 'Adds a change to the feed and notifies listeners.';
@@ -45,6 +47,12 @@ COMMENT ON FUNCTION quorate_elected IS
     'Adds an elected primary to the feed. Returns the notification, which the supervisor sends after the commit.';
 
 CREATE OR REPLACE FUNCTION quorate_announce_each(what text, moved jsonb) RETURNS void LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    IF moved IS NULL THEN
+        RETURN;
+    ELSIF jsonb_array_length(moved) = 1 THEN
+        PERFORM quorate_announce(what, quorate_key(moved -> 0 ->> 0, moved -> 0 ->> 1, (moved -> 0 ->> 2)::bigint));
+        RETURN;
+    END IF;
     PERFORM quorate_announce(what, key) FROM (
         SELECT DISTINCT CASE WHEN many THEN json_build_object('virtual_storage', vs)::text
             ELSE quorate_key(vs, path, id) END AS key

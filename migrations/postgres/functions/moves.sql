@@ -1,5 +1,8 @@
 -- Moves of replicas.
 -- `src/store/placement/commit_rules.rs` has the same rules for SQLite and for the store in memory.
+--
+-- `moves` and `deletions` are empty most of the time, and then grow by thousands of rows. So plans must use indexes whatever the
+-- statistics say.
 
 CREATE OR REPLACE FUNCTION quorate_placement_change(node json, changed json) RETURNS json LANGUAGE plpgsql VOLATILE AS $$ BEGIN
     -- Every supervisor reads changed settings at once, and then the nodes.
@@ -58,7 +61,7 @@ END $$;
 COMMENT ON FUNCTION quorate_moves_cancel IS 'Deletes waiting moves, and has started ones rolled back.';
 
 CREATE OR REPLACE FUNCTION quorate_moves_next(targets json, started bigint, waiting bigint) RETURNS json
-LANGUAGE sql VOLATILE AS $$
+LANGUAGE sql VOLATILE SET enable_seqscan = off SET jit = off AS $$
     SELECT coalesce(json_agg(json_build_array(
         m.id, m.virtual_storage, json_build_object('repository', m.repository_id, 'from', m.source, 'to', m.target,
             'reason', m.reason, 'bytes', m.bytes, 'copies', m.copies),
@@ -148,7 +151,8 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION quorate_move_advance IS 'Makes one step of a move, if the locked repository allows it.';
 
-CREATE OR REPLACE FUNCTION quorate_moves_advance(steps json) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
+CREATE OR REPLACE FUNCTION quorate_moves_advance(steps json) RETURNS json LANGUAGE plpgsql VOLATILE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     step json;
     one moves%ROWTYPE;

@@ -78,6 +78,9 @@ BEGIN
             DELETE FROM replication_queue WHERE id = ANY (ARRAY(SELECT quorate_jobs(held, gone.target)));
         END IF;
     END LOOP;
+    IF path IS NOT NULL AND ids IS NULL THEN
+        RETURN json_build_object('queued', 0, 'next', NULL);
+    END IF;
     WITH moved AS (
         SELECT q.id, n.copies FROM unnest(ids, places, current) AS n (repository_id, target, copies)
         JOIN replications q USING (repository_id, target)
@@ -117,7 +120,9 @@ COMMENT ON FUNCTION quorate_replications_find IS
 -- One claim at a time, because the limits for each node hold for all supervisors. Urgent replicas may exceed `size` by `reserve`.
 CREATE OR REPLACE FUNCTION quorate_replications_take(
     own_name text, own bigint, nodes json, size bigint, per_node bigint, lease_ms bigint, reserve bigint
-) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
+) RETURNS json LANGUAGE plpgsql VOLATILE
+-- A bitmap scan would visit the rows of all ended claims again and again, until the next vacuum.
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     depth CONSTANT bigint := 200;
     per_urgent CONSTANT bigint := per_node * CASE WHEN reserve > 0 THEN 2 ELSE 1 END;
@@ -131,6 +136,9 @@ DECLARE
     sender text;
     taken bigint;
     stuck bigint[] := '{}';
+    -- Receiving nodes that are at a limit, each with that limit.
+    busy text[] := '{}';
+    receiver text;
     claimed json[] := '{}';
 BEGIN
     IF size + reserve < 1 OR per_node < 1 OR NOT EXISTS (SELECT FROM supervisors WHERE name = own_name AND incarnation = own) THEN
@@ -158,8 +166,13 @@ BEGIN
     LOOP
         EXIT WHEN cardinality(claimed) >= CASE WHEN one.copies = 0 THEN least(size + reserve, 100) ELSE size END;
         most := CASE WHEN one.copies = 0 THEN per_urgent ELSE per_node END;
-        CONTINUE WHEN (SELECT count(*) FROM replications WHERE supervisor IS NOT NULL
-                       AND virtual_storage = one.virtual_storage AND target = one.target) >= most;
+        receiver := ROW(one.virtual_storage, one.target, most);
+        CONTINUE WHEN receiver = ANY (busy);
+        IF (SELECT count(*) FROM replications WHERE supervisor IS NOT NULL
+            AND virtual_storage = one.virtual_storage AND target = one.target) >= most THEN
+            busy := busy || receiver;
+            CONTINUE;
+        END IF;
         SELECT * INTO held FROM repositories WHERE repository_id = one.repository_id;
         marked := quorate_marked(one.repository_id);
         IF held.generation IS NULL OR one.target = ANY (marked)
@@ -259,7 +272,8 @@ COMMENT ON FUNCTION quorate_replications_renew IS 'Extends claims.';
 
 CREATE OR REPLACE FUNCTION quorate_replication_end(
     own_name text, own bigint, claim bigint, seen_epoch bigint, seen_primary text, copied bigint, failure text, pause_ms bigint
-) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
+) RETURNS json LANGUAGE plpgsql VOLATILE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     queued replications%ROWTYPE;
     held repositories%ROWTYPE;
@@ -285,12 +299,19 @@ BEGIN
     END IF;
     IF counts AND copied IS NOT NULL THEN
         IF quorate_copy_raises(held, queued.target, copied) THEN
+            -- The triggers would take half of the time to find out what is known here: one repository, which is locked.
+            PERFORM set_config('quorate.quiet', 'on', true);
             INSERT INTO storage_repositories (virtual_storage, relative_path, storage, generation, repository_id)
             VALUES (held.virtual_storage, held.relative_path, queued.target, copied, held.repository_id)
             ON CONFLICT (repository_id, storage) DO UPDATE
                 SET generation = excluded.generation, relative_path = excluded.relative_path;
-            UPDATE repositories SET generation = copied
-            WHERE repository_id = held.repository_id AND coalesce(generation, -1) < copied;
+            UPDATE repositories SET facts_version = facts_version + 1 WHERE repository_id = held.repository_id;
+            PERFORM set_config('quorate.quiet', 'off', true), quorate_raise_pending(ARRAY[held.repository_id]),
+                quorate_announce_unfit(ARRAY[held.repository_id]), quorate_repositories_changed(ARRAY[held.repository_id]),
+                quorate_announce('replicas', quorate_key(held.virtual_storage, held.relative_path, held.repository_id));
+            IF coalesce(held.generation, -1) < copied THEN
+                UPDATE repositories SET generation = copied WHERE repository_id = held.repository_id;
+            END IF;
         END IF;
         marked := quorate_marked(held.repository_id);
         SELECT count(*) FILTER (WHERE s.storage <> ALL (marked)), coalesce(bool_or(s.storage = queued.target), false)

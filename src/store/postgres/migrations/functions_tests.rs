@@ -2,7 +2,7 @@ use super::*;
 use std::{collections::BTreeSet, fmt::Write, path::Path};
 
 /// The text that belongs to `VERSION`.
-const CHECKSUM: u64 = 4_736_379_439_459_084_450;
+const CHECKSUM: u64 = 5_409_031_320_140_351_429;
 
 fn folder() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations/postgres"))
