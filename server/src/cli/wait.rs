@@ -35,6 +35,8 @@ pub(crate) struct Wait {
 pub(crate) enum Left {
     Moves(u64),
     Deletions(u64),
+    /// The nodes that still have one repository, each with its error. What else is stuck is of no concern.
+    Erasure(Vec<String>),
     /// With the sentence that says so.
     Nothing(String),
 }
@@ -90,14 +92,19 @@ struct Progress {
 
 impl Progress {
     /// What is new after this time. The estimate assumes that the other moves are as fast as those so far.
-    fn lines(&mut self, passed: Duration, left: &Left, stuck: Vec<String>) -> Vec<String> {
+    fn lines(&mut self, passed: Duration, left: &Left, mut stuck: Vec<String>) -> Vec<String> {
+        let pending = |left| (count(left, "deletion is pending", "deletions are pending"), None);
         let (line, estimate) = match *left {
             Left::Moves(left) => {
                 self.most = self.most.max(left);
                 let estimate = millis(passed).saturating_mul(left).checked_div(self.most - left).filter(|_| left > 0);
                 (count(left, "replica is left to move", "replicas are left to move"), estimate)
             }
-            Left::Deletions(left) => (count(left, "deletion is pending", "deletions are pending"), None),
+            Left::Deletions(left) => pending(left),
+            Left::Erasure(ref nodes) => {
+                stuck = nodes.iter().map(|node| format!("Waiting for {node}")).collect();
+                pending(nodes.len() as u64)
+            }
             Left::Nothing(_) => return Vec::new(),
         };
         let before = std::mem::replace(&mut self.stuck, stuck.iter().cloned().collect());
@@ -131,5 +138,11 @@ mod tests {
         assert!(at(2, 29).is_empty());
         assert_eq!(at(10, 20), [format!("20 replicas are left to move, in about {}", duration(20_000))]);
         assert!(at(60, 20).is_empty());
+    }
+
+    #[test]
+    fn an_erasure_shows_only_its_own_nodes() {
+        let (left, other) = (Left::Erasure(vec!["g3: no space".to_owned()]), "g1 has not deleted b.git".to_owned());
+        assert_eq!(Progress::default().lines(Duration::ZERO, &left, vec![other]), ["Waiting for g3: no space"]);
     }
 }

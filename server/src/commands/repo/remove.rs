@@ -32,11 +32,10 @@ impl Remove {
         self.wait.after(&change, cli, async |client, _| {
             // The plan lists the nodes. One that changes something is about a new repository, which needs the old data gone.
             let plan = report(&change.plan(client).await?)?;
-            let nodes = if plan.changes { 0 } else { plan.details.len() as u64 };
-            Ok(if nodes > 0 {
-                Left::Deletions(nodes)
-            } else {
+            Ok(if plan.changes || plan.details.is_empty() {
                 Left::Nothing("No deletion is pending on any node.".to_owned())
+            } else {
+                Left::Erasure(plan.details)
             })
         })
     }
