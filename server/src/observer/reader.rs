@@ -114,6 +114,13 @@ impl<T: Clone + Send + 'static> RepeatedRead<T> {
         self.due = self.due.min(self.soonest);
     }
 
+    /// The same if the last result is one that does not last.
+    fn expire_if(&mut self, is_changing: impl Fn(&T) -> bool) {
+        if self.value.as_ref().is_some_and(|(_, value)| is_changing(value)) {
+            self.expire();
+        }
+    }
+
     /// When the last successful read began.
     fn began(&self) -> Option<Instant> {
         self.value.as_ref().map(|(began, _)| *began)
@@ -200,6 +207,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             self.states.start(&self.finished, async move { supervisor.repository_states().await.map(Arc::new) });
             let supervisor = self.supervisor.clone();
             self.copies.start(&self.finished, async move { supervisor.unfinished_copies(UNFINISHED).await });
+            self.placement.expire_if(|report| report.as_ref().is_some_and(|report| !report.counts.is_empty()));
             let supervisor = self.supervisor.clone();
             self.placement.start(&self.finished, async move {
                 match supervisor.placement_report().await {
@@ -318,6 +326,20 @@ async fn operations<C: Clone + Send + Sync + 'static>(of: &Supervisor<C>) -> Res
 mod tests {
     use super::*;
     use tokio::time::sleep;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_read_of_something_that_is_changing_is_repeated_soon() {
+        for (moves, pause) in [(0, 20 * INTERVAL), (1, 3 * INTERVAL)] {
+            let mut read = RepeatedRead::new(OF_A_LONG_READ);
+            read.start(&Arc::default(), async move {
+                sleep(INTERVAL).await;
+                Ok(moves)
+            });
+            read.take(2 * INTERVAL).await;
+            read.expire_if(|moves| *moves > 0);
+            assert_eq!(read.due - Instant::now(), pause);
+        }
+    }
 
     #[tokio::test]
     async fn a_read_that_failed_slowly_is_repeated_soon() {
