@@ -73,6 +73,20 @@ fn a_sidecar_joins_and_another_is_retired_without_a_failed_call() {
 }
 
 #[test]
+fn a_dead_sidecar_is_decommissioned() {
+    let cluster = sidecars::cluster(&[]);
+    let _node = fourth_sidecar(&cluster);
+    change(&cluster, 0, &["settings", "rebuild=false"]);
+    dev(&cluster, "kill", "g1");
+    Client::of(&cluster, 0).put("after", &[]).unwrap();
+    assert!(change(&cluster, 0, &["decommission", "g1", "--wait-timeout=1m"]).contains("g1 can be switched off"));
+    assert!(change(&cluster, 0, &["remove-node", "g1"]).contains("stays on its disk"));
+    says(&cluster, "status", "3 of 3 healthy");
+    assert!(data(&cluster, "g4").contains("<after>"));
+    assert_eq!(data(&cluster, "g4"), data(&cluster, "g2"));
+}
+
+#[test]
 fn a_second_name_for_a_sidecar_gets_no_replicas() {
     let cluster = sidecars::cluster(&[]);
     let (_node, address) = fourth_sidecar(&cluster);
