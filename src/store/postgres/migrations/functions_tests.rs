@@ -2,7 +2,7 @@ use super::*;
 use std::{collections::BTreeSet, fmt::Write, path::Path};
 
 /// The text that belongs to `VERSION`.
-const CHECKSUM: u64 = 5_409_031_320_140_351_429;
+const CHECKSUM: u64 = 14_709_376_432_625_416_809;
 
 fn folder() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations/postgres"))
