@@ -147,6 +147,12 @@ impl NodeCondition {
     pub fn has_room(&self, bytes: u64, watermark: u8) -> bool {
         self.space.is_none_or(|space| space.used.saturating_add(bytes) <= space.limit(watermark))
     }
+
+    /// Whether a copy of so many bytes may start beside those that are `incoming`. While a service imports, it may have the data three
+    /// times: as a file, in its journal, and in its place. So near the watermark copies take turns.
+    pub(crate) fn has_room_beside(&self, incoming: u64, bytes: u64, watermark: u8) -> bool {
+        incoming == 0 || self.has_room(incoming.saturating_add(bytes).saturating_mul(3), watermark)
+    }
 }
 
 /// The nodes of one virtual storage.
@@ -154,4 +160,17 @@ pub type NodeConditions = BTreeMap<Storage, NodeCondition>;
 
 fn count(all: impl IntoIterator) -> u32 {
     u32::try_from(all.into_iter().count()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn near_the_watermark_a_node_gets_one_copy_at_a_time() {
+        let node = NodeCondition { space: Some(Space { used: 50, capacity: 100 }), ..NodeCondition::default() };
+        assert!(node.has_room_beside(0, 30, 80) && node.has_room_beside(5, 5, 80));
+        assert!(!node.has_room_beside(10, 5, 80));
+        assert!(NodeCondition::default().has_room_beside(u64::MAX, 1, 80));
+    }
 }

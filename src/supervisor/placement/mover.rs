@@ -215,7 +215,7 @@ impl Mover {
             (self.planned_for, self.plan_at) = (inputs, Instant::now() + self.replan.pause().max(began.elapsed()));
             return Ok(POLL.next());
         }
-        let has_progress = self.advance(at, settings, &moves, steps).await?;
+        let has_progress = self.advance(at, &survey, &moves, steps).await?;
         if has_progress {
             (self.poll, self.replan, self.plan_at) = (POLL, REPLAN, self.plan_at.min(Instant::now() + REPLAN.next()));
         }
@@ -227,24 +227,36 @@ impl Mover {
     async fn advance<C: Clone + Send + Sync + 'static>(
         &mut self,
         at: &Supervisor<C>,
-        settings: &PlacementSettings,
+        survey: &Survey,
         moves: &[StoredMove],
         steps: Vec<Step>,
     ) -> Result<bool, Error> {
+        let (settings, mut incoming) = (&survey.records.settings, BTreeMap::<_, u64>::new());
         let (now, mut active, mut due) = (Timestamp(self.began.elapsed()), Vec::new(), Vec::new());
         let started = moves.iter().filter(|one| one.stage != Stage::Waiting).count();
         let mut may_start = started + settings.move_limit as usize <= STARTED_MAX as usize;
         self.yielded.retain(|_, since| since.elapsed() < HANDOVER_PAUSE);
         for (one, step) in moves.iter().zip(steps).filter(|(one, _)| !self.yielded.contains_key(&one.id)) {
-            if matches!(step, Step::Start(_)) {
+            let is_running = one.stage == Stage::Copying && !matches!(&step, Step::Wait(why) if why.is_stuck());
+            let starts = matches!(step, Step::Start(_));
+            if let Some(to) = one.planned.to.as_ref().filter(|_| is_running || starts) {
+                let sum = incoming.entry((&one.virtual_storage, to)).or_default();
+                let before = std::mem::replace(sum, sum.saturating_add(one.planned.bytes));
+                let node = survey.nodes.get(&one.virtual_storage).and_then(|nodes| nodes.get(to));
+                if starts
+                    && node.is_some_and(|node| !node.has_room_beside(before, one.planned.bytes, settings.watermark))
+                {
+                    continue;
+                }
+            }
+            if starts {
                 // No move overtakes a more urgent one.
                 may_start = may_start && self.throttle.admits(now, settings, &active, &one.planned);
                 if !may_start {
                     continue;
                 }
             }
-            let is_running = one.stage == Stage::Copying && !matches!(&step, Step::Wait(why) if why.is_stuck());
-            active.extend((is_running || matches!(step, Step::Start(_))).then_some(one.planned.reason));
+            active.extend((is_running || starts).then_some(one.planned.reason));
             if !matches!(step, Step::Wait(_)) {
                 due.push(prepared(at, one, step));
             }
