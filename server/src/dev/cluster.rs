@@ -19,7 +19,7 @@ use quorate::{
 use quorate_server::model::{self, Answer, ClusterChange, Lookup, Status, Verdict};
 use std::{
     fs,
-    net::{Ipv4Addr, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     process::Stdio,
@@ -27,6 +27,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
+    net::lookup_host,
     process::{Child, Command},
     signal::{
         ctrl_c,
@@ -222,8 +223,19 @@ impl Cluster {
 
     /// Reads everything from a node. Returns the number of acknowledged writes, and of those that it lacks.
     pub(super) async fn verify(&self, name: &str) -> Result<(usize, usize), Failure> {
-        let node = self.nodes.iter().find(|node| node.storage.as_str() == name).ok_or("there is no such node")?;
-        self.traffic()?.verify(node.address, &self.lookup().await?).await
+        self.traffic()?.verify(self.address(name).await?, &self.lookup().await?).await
+    }
+
+    /// That of a node of this cluster, or of one that was added to it.
+    async fn address(&self, name: &str) -> Result<SocketAddr, Failure> {
+        if let Some(node) = self.nodes.iter().find(|node| node.storage.as_str() == name) {
+            return Ok(node.address);
+        }
+        let stored = self.store.placement_store().ok_or("there is no such node")?.placement().await?.nodes;
+        let added = stored.into_iter().find_map(|(node, of)| of.address.filter(|_| node.storage.as_str() == name));
+        let address = added.ok_or("there is no such node")?;
+        let mut found = lookup_host(address.strip_prefix("tcp://").ok_or("only nodes at tcp:// can be read")?).await?;
+        Ok(found.next().ok_or("its host has no address")?)
     }
 }
 

@@ -117,8 +117,15 @@ fn the_replicas_of_a_dead_library_node_are_rebuilt_and_can_move_back() {
     change(&cluster, 0, &["repo", "move", "group/busy.git", "--from=g1", "--to=g3", "--wait-timeout=2m"]);
     for node in ["g3", "g4"] {
         until("it becomes primary", || cluster.ask(&["switchover", "group/busy.git", "--to", node, "--yes"]).0 == 0);
-        let (code, said, errors) = cluster.run(&["dev", "writes"]);
-        assert!(code == 0 && said.contains(" 0 lost"), "{node}: {said}{errors}");
+        let writes = || {
+            let (code, said, errors) = cluster.run(&["dev", "writes"]);
+            assert!(code == 0 && said.contains(" 0 lost"), "{node}: {said}{errors}");
+            said
+        };
+        // The command reads from the node that has taken the last write.
+        writes();
+        until("it takes a write", || !writes().starts_with("0 "));
+        writes();
     }
 }
 
