@@ -102,7 +102,7 @@ DECLARE
     moved jsonb;
 BEGIN
     -- Before the first start of a supervisor there are no settings, and only a Praefect can be the writer.
-    IF NOT coalesce((SELECT praefect_notifications FROM settings), true) THEN
+    IF NOT coalesce((SELECT praefect_notifications FROM settings WHERE one), true) THEN
         RETURN NULL;
     ELSIF TG_OP = 'INSERT' THEN
         moved := (SELECT jsonb_agg(DISTINCT jsonb_build_array(virtual_storage, relative_path)) FROM new);

@@ -122,14 +122,14 @@ CREATE OR REPLACE FUNCTION quorate_replications_take(
     own_name text, own bigint, nodes json, size bigint, per_node bigint, lease_ms bigint, reserve bigint
 ) RETURNS json LANGUAGE plpgsql VOLATILE
 -- A bitmap scan would visit the rows of all ended claims again and again, until the next vacuum.
-SET enable_bitmapscan = off AS $$
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     depth CONSTANT bigint := 200;
     per_urgent CONSTANT bigint := per_node * CASE WHEN reserve > 0 THEN 2 ELSE 1 END;
     most bigint;
     moment timestamptz;
     ends timestamptz;
-    beside boolean := EXISTS (SELECT FROM settings WHERE profile = 'praefect');
+    beside boolean := EXISTS (SELECT FROM settings WHERE one AND profile = 'praefect');
     one replications%ROWTYPE;
     held repositories%ROWTYPE;
     marked text[];
@@ -272,7 +272,8 @@ COMMENT ON FUNCTION quorate_replications_renew IS 'Extends claims.';
 
 CREATE OR REPLACE FUNCTION quorate_replication_end(
     own_name text, own bigint, claim bigint, seen_epoch bigint, seen_primary text, copied bigint, failure text, pause_ms bigint
-) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
+) RETURNS json LANGUAGE plpgsql VOLATILE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     queued replications%ROWTYPE;
     held repositories%ROWTYPE;
