@@ -129,7 +129,7 @@ DECLARE
     most bigint;
     moment timestamptz;
     ends timestamptz;
-    beside boolean := EXISTS (SELECT FROM settings WHERE one AND profile = 'praefect');
+    beside boolean := EXISTS (SELECT FROM settings WHERE settings.one AND profile = 'praefect');
     one replications%ROWTYPE;
     held repositories%ROWTYPE;
     marked text[];
