@@ -157,6 +157,22 @@ fn a_rebalancing_leaves_room_below_the_watermark() {
 }
 
 #[test]
+fn replicas_that_take_more_room_than_their_size_do_not_move_back_and_forth() {
+    let mut nodes = vec![healthy(); 2];
+    nodes[1].space = Some(Space { used: 0, capacity: 100_000_000 });
+    let mut cluster = Cluster::new(nodes, vec![([0].into(), 13_000_000); 20]);
+    // Each move starts when the disk shows the one before.
+    for made in 0..3 {
+        let used = 5 * cluster.bytes(&storage(1)) / 2;
+        cluster.nodes.get_mut(&storage(1)).unwrap().space = Some(Space { used, capacity: 100_000_000 });
+        let mut planned = cluster.plan(ALL);
+        planned.moves.truncate(1);
+        assert_eq!(planned.moves.len(), usize::from(made < 2), "after {made} moves: {planned:?}");
+        cluster = cluster.after(&planned);
+    }
+}
+
+#[test]
 fn a_full_node_loses_no_more_replicas_until_it_has_deleted_the_last_ones() {
     let mut nodes = vec![healthy(); 2];
     nodes[0].space = Some(Space { used: 0, capacity: 10_000_000 });

@@ -3,11 +3,13 @@
 //! | file | decides |
 //! |---|---|
 //! | `plan` | which replicas move, and why |
+//! | `room` | whether a disk has room for a replica |
 //! | `step` | what happens next in one move |
 //! | `throttle` | when the next move may start |
 //! | `settings` | what operators can change, and whether dead nodes are rebuilt now |
 
 mod plan;
+mod room;
 mod settings;
 mod step;
 mod throttle;
@@ -15,6 +17,7 @@ mod throttle;
 #[doc(hidden)]
 pub use plan::{Goal, PlacementFacts, plan};
 pub use plan::{Handovers, Obstacle, Plan, Unplaced};
+pub(crate) use room::Arrivals;
 pub use settings::{PlacementSettings, RebuildHalt};
 pub use step::Delay;
 #[doc(hidden)]
@@ -102,13 +105,6 @@ pub struct Space {
     pub capacity: u64,
 }
 
-impl Space {
-    /// The bytes that may be used under a watermark, in percent.
-    fn limit(self, watermark: u8) -> u64 {
-        (self.capacity / 100).saturating_mul(watermark.into())
-    }
-}
-
 /// What placement knows about a node. The default is one that is down.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -141,18 +137,6 @@ impl NodeCondition {
     pub fn takes_replicas(&self) -> bool {
         self.is_up && !self.is_silent && !self.is_dead && !self.is_draining && !self.is_leaving
     }
-
-    /// Whether so many more bytes leave it within a watermark, in percent.
-    #[must_use]
-    pub fn has_room(&self, bytes: u64, watermark: u8) -> bool {
-        self.space.is_none_or(|space| space.used.saturating_add(bytes) <= space.limit(watermark))
-    }
-
-    /// Whether a copy of so many bytes may start beside those that are `incoming`. While a service imports, it may have the data three
-    /// times: as a file, in its journal, and in its place. So near the watermark copies take turns.
-    pub(crate) fn has_room_beside(&self, incoming: u64, bytes: u64, watermark: u8) -> bool {
-        incoming == 0 || self.has_room(incoming.saturating_add(bytes).saturating_mul(3), watermark)
-    }
 }
 
 /// The nodes of one virtual storage.
@@ -160,17 +144,4 @@ pub type NodeConditions = BTreeMap<Storage, NodeCondition>;
 
 fn count(all: impl IntoIterator) -> u32 {
     u32::try_from(all.into_iter().count()).unwrap_or(u32::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn near_the_watermark_a_node_gets_one_copy_at_a_time() {
-        let node = NodeCondition { space: Some(Space { used: 50, capacity: 100 }), ..NodeCondition::default() };
-        assert!(node.has_room_beside(0, 30, 80) && node.has_room_beside(5, 5, 80));
-        assert!(!node.has_room_beside(10, 5, 80));
-        assert!(NodeCondition::default().has_room_beside(u64::MAX, 1, 80));
-    }
 }

@@ -159,7 +159,7 @@ impl Situation<'_> {
     }
 
     fn start(self, has_deletion: bool, watermark: u8) -> Step {
-        let Move { from, to, bytes, copies, .. } = self.planned;
+        let Move { from, to, reason, bytes, copies, .. } = self.planned;
         if count(&self.remaining) < *copies {
             return Step::End;
         }
@@ -171,7 +171,7 @@ impl Situation<'_> {
                 return Step::Wait(Delay::Down(to.clone()));
             } else if self.is(to, |node| node.is_draining) {
                 return Step::Wait(Delay::Draining(to.clone()));
-            } else if !self.is(to, |node| node.has_room(*bytes, watermark)) {
+            } else if !self.is(to, |node| node.has_room_for(*reason, *bytes, watermark)) {
                 return Step::Wait(Delay::Full(to.clone()));
             }
         }

@@ -10,7 +10,8 @@ use crate::{
         election::{Primary, Target},
         ids::{NodeId, VirtualStorage},
         placement::{
-            Handovers, MoveReason, NodeCondition, PlacementSettings, Plan, Stage, Step, StoredMove, Throttle, next_step,
+            Arrivals, Handovers, MoveReason, NodeCondition, PlacementSettings, Plan, Stage, Step, StoredMove, Throttle,
+            next_step,
         },
         time::Timestamp,
     },
@@ -54,6 +55,7 @@ struct Mover {
     replan: Backoff,
     poll: Backoff,
     throttle: Throttle,
+    arrivals: Arrivals,
     /// When moves have given way to a long write.
     yielded: BTreeMap<i64, Instant>,
     /// Whether there were moves in the last round.
@@ -152,6 +154,7 @@ impl Mover {
             replan: REPLAN,
             poll: POLL,
             throttle,
+            arrivals: Arrivals::default(),
             yielded,
             is_active,
         }
@@ -231,31 +234,30 @@ impl Mover {
         moves: &[StoredMove],
         steps: Vec<Step>,
     ) -> Result<bool, Error> {
-        let (settings, mut incoming) = (&survey.records.settings, BTreeMap::<_, u64>::new());
+        let settings = &survey.records.settings;
         let (now, mut active, mut due) = (Timestamp(self.began.elapsed()), Vec::new(), Vec::new());
         let started = moves.iter().filter(|one| one.stage != Stage::Waiting).count();
         let mut may_start = started + settings.move_limit as usize <= STARTED_MAX as usize;
+        self.arrivals.expire(now);
         self.yielded.retain(|_, since| since.elapsed() < HANDOVER_PAUSE);
         for (one, step) in moves.iter().zip(steps).filter(|(one, _)| !self.yielded.contains_key(&one.id)) {
             let is_running = one.stage == Stage::Copying && !matches!(&step, Step::Wait(why) if why.is_stuck());
             let starts = matches!(step, Step::Start(_));
-            if let Some(to) = one.planned.to.as_ref().filter(|_| is_running || starts) {
-                let sum = incoming.entry((&one.virtual_storage, to)).or_default();
-                let before = std::mem::replace(sum, sum.saturating_add(one.planned.bytes));
-                let node = survey.nodes.get(&one.virtual_storage).and_then(|nodes| nodes.get(to));
-                if starts
-                    && node.is_some_and(|node| !node.has_room_beside(before, one.planned.bytes, settings.watermark))
-                {
+            let target = one.planned.to.as_ref().filter(|_| is_running || starts);
+            let target = target.map(|to| NodeId::new(one.virtual_storage.clone(), to.clone()));
+            if starts {
+                let node =
+                    target.as_ref().and_then(|to| Some((to, survey.nodes.get(&to.virtual_storage)?.get(&to.storage)?)));
+                if node.is_some_and(|node| !self.arrivals.admits(node, one.id, one.planned.bytes, settings.watermark)) {
                     continue;
                 }
-            }
-            if starts {
                 // No move overtakes a more urgent one.
                 may_start = may_start && self.throttle.admits(now, settings, &active, &one.planned);
                 if !may_start {
                     continue;
                 }
             }
+            target.into_iter().for_each(|to| self.arrivals.add(now, to, one.id, one.planned.bytes));
             active.extend((is_running || starts).then_some(one.planned.reason));
             if !matches!(step, Step::Wait(_)) {
                 due.push(prepared(at, one, step));

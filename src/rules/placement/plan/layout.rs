@@ -11,10 +11,6 @@ use std::{borrow::Borrow, cmp::Reverse, collections::BTreeMap};
 /// Added to each size, so that empty repositories are spread, too, and all by count if no size is known.
 const BASE_WEIGHT: u64 = 1_024;
 
-/// A rebalancing fills no disk nearer to the watermark than this, in percent. Replicas grow, and may take more room than their size, so one
-/// that just fits would soon move again.
-const HEADROOM: u8 = 5;
-
 /// The position of a node in [`Layout::nodes`].
 pub(super) type Place = usize;
 
@@ -152,13 +148,8 @@ impl Layout {
         count(repository.hosts.iter().filter(|host| Some(**host) != except && self.zone(**host) == zone))
     }
 
-    /// The watermark for the targets of a rebalancing.
-    pub(super) fn low_watermark(&self) -> u8 {
-        self.watermark.saturating_sub(HEADROOM.min(100_u8.saturating_sub(self.watermark)))
-    }
-
-    pub(super) fn has_room(&self, place: Place, repository: &Repository, watermark: u8) -> bool {
-        self.is(place, |node| node.has_room(repository.bytes, watermark))
+    pub(super) fn has_room(&self, place: Place, repository: &Repository, reason: MoveReason) -> bool {
+        self.is(place, |node| node.has_room_for(reason, repository.bytes, self.watermark))
     }
 
     /// The nodes that take replicas, and have none of this repository.
@@ -168,8 +159,13 @@ impl Layout {
     }
 
     /// The best place for a new replica, which replaces the one on `from`.
-    pub(super) fn best_target(&self, repository: &Repository, from: Option<Place>, watermark: u8) -> Option<Place> {
-        let fitting = self.candidates(repository).filter(|place| self.has_room(*place, repository, watermark));
+    pub(super) fn best_target(
+        &self,
+        repository: &Repository,
+        from: Option<Place>,
+        reason: MoveReason,
+    ) -> Option<Place> {
+        let fitting = self.candidates(repository).filter(|place| self.has_room(*place, repository, reason));
         fitting.min_by_key(|place| (self.beside(repository, *place, from), self.load(*place)))
     }
 

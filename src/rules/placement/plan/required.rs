@@ -24,7 +24,7 @@ pub(super) fn moves(layout: &mut Layout, goal: Goal<'_>) -> Plan {
         }
         for (from, reason) in gone {
             let Some(of) = layout.repositories.get(position).filter(|of| of.hosts.contains(&from)) else { continue };
-            match replacement(layout, of, from) {
+            match replacement(layout, of, from, reason) {
                 Ok(to) => layout.apply(position, Some(from), to, reason),
                 // Every node that could take it has its own already.
                 Err(_) if of.is_everywhere && !layout.is(from, |node| node.is_leaving) => {}
@@ -44,7 +44,12 @@ fn reason_to_leave(layout: &Layout, goal: Goal<'_>, host: Place) -> Option<MoveR
 }
 
 /// Where the replica on `from` goes. `None`: the repository does without it.
-fn replacement(layout: &Layout, repository: &Repository, from: Place) -> Result<Option<Place>, Obstacle> {
+fn replacement(
+    layout: &Layout,
+    repository: &Repository,
+    from: Place,
+    reason: MoveReason,
+) -> Result<Option<Place>, Obstacle> {
     let is_empty = |place: Place| layout.beside(repository, place, Some(from)) == 0;
     let is_dark = |place: Place| {
         let mut others = repository.hosts.iter().filter(|host| **host != from && layout.is(**host, |node| node.is_up));
@@ -62,7 +67,7 @@ fn replacement(layout: &Layout, repository: &Repository, from: Place) -> Result<
             Ok(None)
         };
     }
-    let to = target(layout, repository, Some(from))?;
+    let to = target(layout, repository, Some(from), reason)?;
     if !is_last_of_zone || is_empty(to) {
         return Ok(Some(to));
     }
@@ -71,7 +76,7 @@ fn replacement(layout: &Layout, repository: &Repository, from: Place) -> Result<
     let mut fitting = layout.candidates(repository).filter(keeps_zones);
     let best = fitting
         .clone()
-        .filter(|place| layout.has_room(*place, repository, layout.watermark))
+        .filter(|place| layout.has_room(*place, repository, reason))
         .min_by_key(|place| layout.load(*place));
     best.map(Some).ok_or_else(|| if fitting.next().is_some() { Obstacle::NoSpace } else { Obstacle::TooFewZones })
 }
@@ -80,11 +85,16 @@ fn zones<'a>(layout: &Layout, hosts: impl Iterator<Item = &'a Place>) -> u32 {
     count(hosts.map(|host| layout.zone(*host)).collect::<BTreeSet<_>>())
 }
 
-fn target(layout: &Layout, repository: &Repository, from: Option<Place>) -> Result<Place, Obstacle> {
+fn target(
+    layout: &Layout,
+    repository: &Repository,
+    from: Option<Place>,
+    reason: MoveReason,
+) -> Result<Place, Obstacle> {
     if !repository.has_source {
         return Err(Obstacle::NoSource);
     }
-    layout.best_target(repository, from, layout.watermark).ok_or_else(|| {
+    layout.best_target(repository, from, reason).ok_or_else(|| {
         if layout.candidates(repository).next().is_some() { Obstacle::NoSpace } else { Obstacle::TooFewNodes }
     })
 }
@@ -92,7 +102,7 @@ fn target(layout: &Layout, repository: &Repository, from: Option<Place>) -> Resu
 fn resize(layout: &mut Layout, goal: Goal<'_>, position: usize, factor: u32) -> Result<(), Obstacle> {
     while let Some(repository) = layout.repositories.get(position).filter(|of| count(&of.hosts) != factor) {
         if count(&repository.hosts) < factor {
-            let to = target(layout, repository, None)?;
+            let to = target(layout, repository, None, MoveReason::Factor)?;
             layout.apply(position, None, Some(to), MoveReason::Factor);
         } else if repository.has_source {
             let needless = repository.hosts.iter().copied().max_by_key(|host| {
