@@ -405,7 +405,7 @@ impl Replication {
         self.leases.remove(replica.id);
         self.config.state.let_go(replica.id);
         let now = self.clock.now();
-        self.schedule.claims_possible(now);
+        self.schedule.transfer_ended(now, self.running.len());
         let Some(outcome) = outcome else { return };
         let target = NodeId::new(replica.virtual_storage.clone(), replica.target.clone());
         let (label, event) = match outcome {

@@ -18,6 +18,10 @@ use std::{
 const BURST: Duration = Duration::from_millis(500);
 /// Maximum number of single repositories to scan. With more, the whole virtual storage is scanned.
 const REPOSITORIES_MAX: usize = 1_000;
+/// While more single repositories wait, as in a rebuild, each scan of one is followed by a pause of so many times its length.
+const BACKLOG: (usize, u32) = (100, 9);
+/// Delay of a claim after a transfer while others run, so that short ones are replaced together.
+const GATHER: Duration = Duration::from_millis(10);
 /// Minimum time between two scans of a virtual storage that changes caused.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// Other queries go first unless a changed repository has waited this long.
@@ -79,6 +83,8 @@ pub struct ReplicationSchedule {
     options: ReplicationOptions,
     virtual_storages: BTreeMap<VirtualStorage, WholeScan>,
     repositories: BTreeMap<(VirtualStorage, RelativePath), Timestamp>,
+    /// No single repository is scanned before this time.
+    rest: Timestamp,
     full_scan: Timestamp,
     claim: Option<Timestamp>,
     /// When replicas that this supervisor returned to the queue can be claimed again.
@@ -98,6 +104,7 @@ impl ReplicationSchedule {
             options,
             virtual_storages: BTreeMap::new(),
             repositories: BTreeMap::new(),
+            rest: now,
             full_scan: now,
             claim: Some(now),
             pauses: BTreeSet::new(),
@@ -168,6 +175,13 @@ impl ReplicationSchedule {
         self.count_soon(now);
     }
 
+    /// Schedules a claim after a transfer, while so many others are `running`.
+    pub(crate) fn transfer_ended(&mut self, now: Timestamp, running: usize) {
+        let due = if running == 0 { now } else { now.after(GATHER) };
+        self.claim = Some(self.claim.map_or(due, |claim| claim.min(due)));
+        self.count_soon(now);
+    }
+
     /// Schedules a claim for the end of a replica's pause.
     pub fn paused(&mut self, until: Timestamp) {
         if self.pauses.len() < PAUSES_MAX {
@@ -188,18 +202,18 @@ impl ReplicationSchedule {
         }
         let whole = self.virtual_storages.iter().filter(|(of, _)| !paused(of)).filter_map(|(of, scan)| {
             let scanned = Scan { virtual_storage: of.clone(), only: None, after: scan.after.unwrap_or(START) };
-            Some((scan.due?, Duration::ZERO, Next::Scan(scanned)))
+            Some((scan.due?, scan.due?, Next::Scan(scanned)))
         });
         let single = self.repositories.iter().filter(|((of, _), _)| !paused(of)).min_by_key(|(_, due)| **due);
         let single = single.map(|((of, path), due)| {
             let scanned = Scan { virtual_storage: of.clone(), only: Some(path.clone()), after: START };
-            (*due, PATIENCE, Next::Scan(scanned))
+            (self.rest.max(*due), due.after(PATIENCE), Next::Scan(scanned))
         });
         let claim = self.claim.into_iter().chain(self.pauses.first().copied()).min();
-        let claim = claim.filter(|_| free > 0).map(|due| (due, Duration::ZERO, Next::Claim(free)));
-        let count = self.count.map(|due| (due, Duration::ZERO, Next::Count));
+        let claim = claim.filter(|_| free > 0).map(|due| (due, due, Next::Claim(free)));
+        let count = self.count.map(|due| (due, due, Next::Count));
         let pending: Vec<_> = whole.chain(single).chain(claim).chain(count).collect();
-        let due = pending.iter().filter(|(due, ..)| *due <= now).min_by_key(|(due, patience, _)| due.after(*patience));
+        let due = pending.iter().filter(|(due, ..)| *due <= now).min_by_key(|(_, rank, _)| *rank);
         let Some((_, _, next)) = due.cloned() else {
             let first = pending.iter().map(|(due, ..)| *due).min();
             return Next::At(first.map_or(self.full_scan, |first| first.min(self.full_scan)));
@@ -237,6 +251,9 @@ impl ReplicationSchedule {
                     *whole = WholeScan { due: repeat, ended: Some(now), ..WholeScan::default() };
                 }
             }
+        }
+        if scan.only.is_some() && self.repositories.len() > BACKLOG.0 {
+            self.rest = now.after(took.saturating_mul(BACKLOG.1).min(BATCH_PAUSE.1));
         }
         if queued > 0 || until.is_none() {
             // Another supervisor may have queued replicas first, so there may be some even if this scan added none.

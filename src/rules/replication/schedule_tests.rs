@@ -174,3 +174,26 @@ fn after_a_database_error_the_same_query_is_repeated_with_growing_pauses() {
         assert_eq!(pauses, [250, 500, 1_000, 2_000, 4_000, 8_000, 10_000]);
     }
 }
+
+#[test]
+fn short_transfers_are_replaced_by_one_claim() {
+    let mut schedule = resting();
+    schedule.transfer_ended(at(2_000), 2);
+    schedule.transfer_ended(at(2_001), 1);
+    assert_eq!(schedule.at(2_001), Next::At(at(2_010)), "the last one may take long");
+    schedule.transfer_ended(at(2_002), 0);
+    assert_eq!(schedule.at(2_002), Next::Claim(8));
+}
+
+#[test]
+fn scans_of_many_changed_repositories_leave_the_database_to_others() {
+    let mut schedule = resting();
+    (0..BACKLOG.0 + 2).for_each(|number| schedule.repository_changed(at(2_000), &vs(), &path(number)));
+    let mut after_scan = |ms| {
+        let Next::Scan(scan) = schedule.next(at(ms), 0, |_| false) else { panic!("no scan at {ms}") };
+        schedule.scanned(at(ms + 1), &scan, 0, None, QUICK);
+        schedule.next(at(ms + 1), 0, |_| false)
+    };
+    assert_eq!(after_scan(2_500), Next::At(at(2_510)));
+    assert!(matches!(after_scan(2_510), Next::Scan(_)), "few are left");
+}

@@ -31,6 +31,7 @@ mod query;
 mod replication;
 mod repositories;
 mod repository;
+mod turns;
 
 use super::{Answer, StoreError, StoreErrorKind, StoreOp};
 use connect::{DatabaseFile, LastFailure, Manager};
@@ -41,6 +42,7 @@ use std::{
     time::Duration,
 };
 use tokio::sync::Semaphore;
+use turns::Turns;
 
 /// Time that an operation may take in addition to two full waits (for a connection and for the lock).
 const MARGIN: Duration = Duration::from_secs(3);
@@ -77,8 +79,7 @@ struct Inner {
     last: LastFailure,
     lock: LockWatch,
     deadline: Duration,
-    /// Limits writes to half of the connections, so that reads continue while writes wait for another process's lock.
-    writing: Arc<Semaphore>,
+    turns: Turns,
     /// Limits counts of all repositories to one, because each holds a connection for long.
     counting: Arc<Semaphore>,
 }
@@ -135,7 +136,7 @@ impl SqliteStore {
                 last,
                 lock,
                 deadline,
-                writing: Arc::new(Semaphore::new((options.pool_size as usize / 2).max(1))),
+                turns: Turns::default(),
                 counting: Arc::new(Semaphore::new(1)),
             }),
         };
@@ -197,8 +198,7 @@ impl SqliteStore {
     {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move {
-            let permit =
-                tokio::time::timeout(connect::max_wait(inner.busy_timeout), inner.writing.clone().acquire_owned());
+            let permit = tokio::time::timeout(connect::max_wait(inner.busy_timeout), inner.turns.wait(op));
             let permit = permit.await.map_err(|elapsed| inner.lock.report_busy(op, elapsed))?;
             bounded(op, inner.deadline, move || {
                 let _permit = permit;

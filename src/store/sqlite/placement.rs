@@ -28,7 +28,7 @@ use crate::{
     },
 };
 use diesel::SqliteConnection;
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// A lease from the future has ended, too: the clock was set back.
 const PLACEMENT: &str = concat!(
@@ -314,9 +314,22 @@ impl PlacementStore for SqliteStore {
     }
 
     fn moves_advance<'a>(&'a self, steps: &'a [MoveStep]) -> Answer<'a, Outcome<u32>> {
-        let steps = steps.to_vec();
-        self.write(StoreOp::MovesAdvance, move |connection| {
-            steps.iter().map(|step| advance(connection, step).map(u32::from)).sum::<Result<_, _>>().map(Outcome::Done)
+        Box::pin(async move {
+            let (mut rest, mut made) = (Vec::from(steps).into_iter(), 0);
+            while rest.len() > 0 {
+                let inner = Arc::clone(&self.inner);
+                let part = self.write(StoreOp::MovesAdvance, move |connection| {
+                    for step in rest.by_ref() {
+                        made += u32::from(advance(connection, &step)?);
+                        if inner.turns.is_wanted() {
+                            break;
+                        }
+                    }
+                    Ok((rest, made))
+                });
+                (rest, made) = part.await?;
+            }
+            Ok(Outcome::Done(made))
         })
     }
 
