@@ -29,9 +29,10 @@ macro_rules! up_to_date {
     };
 }
 
-/// Changes after a position. If the oldest stored change is younger than the position, some were deleted unread.
+/// Changes after a position. If the oldest stored change is younger than the position, some were deleted unread. For `MIN` and
+/// `MAX` in one query SQLite would read the whole table.
 const SINCE: &str = "\
-WITH bounds (first, last) AS (SELECT COALESCE(MIN(id), 0), COALESCE(MAX(id), 0) FROM changes) \
+WITH bounds (first, last) AS (SELECT COALESCE((SELECT MIN(id) FROM changes), 0), COALESCE((SELECT MAX(id) FROM changes), 0)) \
 SELECT json_object('position', CAST(MAX(last, 0) AS TEXT), \
     'reset', json(CASE WHEN ?1 IS NOT NULL AND (last < ?1 OR first > ?1 + 1) THEN 'true' ELSE 'false' END), \
     'changes', json((SELECT json_group_array(json_object('kind', c.kind, 'key', c.key)) FROM (\
@@ -73,5 +74,15 @@ impl ChangeFeed for SqliteStore {
             let (position, changes) = since(connection, StoreOp::ChangesSince, from)?;
             Ok(Polled { position: FeedPosition(position.to_string()), changes })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_poll_does_not_read_old_changes() {
+        let plan = crate::store::sqlite::query::plan(super::SINCE);
+        let mut reads = plan.iter().filter(|step| step.split(' ').any(|word| word == "changes")).peekable();
+        assert!(reads.peek().is_some() && reads.all(|step| step.starts_with("SEARCH")), "{plan:#?}");
     }
 }
