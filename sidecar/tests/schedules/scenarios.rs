@@ -85,12 +85,13 @@ fn a_replica_that_is_no_host_any_more_gets_no_data() {
     assert!(world.nodes[2].disk.data.values.is_empty());
 }
 
-#[test]
-fn a_replica_that_a_restore_makes_a_host_again_joins_within_the_same_era() {
+/// A restore within the era undoes the removal of a replica, while the primary has a write.
+fn joins_after_a_restore(before: impl FnOnce(&mut World)) {
     let mut world = cluster();
     world.database.commits += 100;
     world.reassign(2);
     assert!(world.run_until(ms(5_000), |world| world.database.deleting.is_empty()));
+    before(&mut world);
     // An idle primary would forget its route.
     world.begin(write(500), ms(5_000));
     world.run_for(ms(100));
@@ -99,6 +100,20 @@ fn a_replica_that_a_restore_makes_a_host_again_joins_within_the_same_era() {
     world.reassign(2);
     saturated(&mut world, 200, 5, |world| world.is_in_sync(2));
     assert!(world.is_in_sync(2));
+}
+
+#[test]
+fn a_replica_that_a_restore_makes_a_host_again_joins_within_the_same_era() {
+    joins_after_a_restore(|_| {});
+}
+
+#[test]
+fn a_replica_that_a_restore_makes_a_host_again_joins_a_primary_that_was_taking_over() {
+    joins_after_a_restore(|world| {
+        world.kill(0, false, ms(1));
+        world.kill(1, false, ms(400));
+        world.run_for(ms(50));
+    });
 }
 
 #[test]
