@@ -5,13 +5,16 @@
 
 use super::*;
 use crate::postgres::launch;
+use quorate::store::placement::{MoveChange, MoveStep};
 
 /// A tenth of the default of `jit_above_cost`.
 const COST_MAX: f64 = 10_000.0;
 /// Tables that grow with repositories or with time.
-const LARGE: [&str; 8] = [
+const LARGE: [&str; 10] = [
     "changes",
     "decisions",
+    "deletions",
+    "moves",
     "primary_changes",
     "replication_queue",
     "replications",
@@ -39,6 +42,10 @@ SELECT repository_id, 'elsewhere', 'g3', 2 FROM repositories;
 INSERT INTO decisions (id, supervisor, incarnation, kind, why, evidence)
 SELECT 'old' || i, 's', 1, 'elect', 'unhealthy', '{}' FROM generate_series(1, 100000) i;
 INSERT INTO changes (kind, key) SELECT 'elected', '{\"virtual_storage\":\"v\"}' FROM generate_series(1, 100000);
+INSERT INTO moves (repository_id, virtual_storage, source, target, reason, rank, bytes, copies)
+SELECT repository_id, 'v', 'g3', 'g2', 'balance', 8, 0, 3 FROM repositories;
+INSERT INTO deletions (repository_id, virtual_storage, storage, relative_path, erases, epoch, due_at)
+SELECT repository_id, 'v', 'g5', relative_path, false, primary_epoch, now() FROM repositories;
 RESET session_replication_role;";
 
 /// The logged plan of a statement.
@@ -51,7 +58,9 @@ struct Planned {
 
 /// Collects tables and indexes that are read completely.
 fn scanned(plan: &serde_json::Value, found: &mut BTreeSet<String>) {
-    if plan["Node Type"].as_str().unwrap().ends_with(" Scan") && plan["Index Cond"].is_null() {
+    // The mover reads the first entries of these.
+    let is_queue = matches!(plan["Index Name"].as_str(), Some("moves_started" | "moves_waiting"));
+    if plan["Node Type"].as_str().unwrap().ends_with(" Scan") && plan["Index Cond"].is_null() && !is_queue {
         let name = plan["Relation Name"].as_str().or(plan["Index Name"].as_str());
         // A bitmap heap scan has its condition in the node below.
         found.extend(name.filter(|_| plan["Plans"].is_null()).map(str::to_owned));
@@ -130,6 +139,7 @@ pub(crate) async fn exercise(fixture: &Fixture, round: &str) {
     let fence = Fence { epoch, primary: storage("g2") };
     store.generation_increment(repository, Some(&fence), &set(&["g1", "g2"])).await.unwrap();
     repair(fixture, round).await;
+    move_away(fixture, round).await;
     store.generation_set(repository, Some(&fence), &storage("g3"), Generation(1)).await.unwrap();
     store.replica_mark(repository, &storage("g3")).await.unwrap();
     store.replica_delete(repository, Some(&fence), &storage("g3")).await.unwrap();
@@ -172,6 +182,26 @@ async fn repair(fixture: &Fixture, path: &str) {
     }
 }
 
+/// Removes the replica on g3 by a move, and deletes its data.
+async fn move_away(fixture: &Fixture, round: &str) {
+    let (repository, _) = fixture.create(&format!("{round}-moved"), Some("g1")).await;
+    let epoch = fixture.facts(repository).await.facts.epoch.unwrap();
+    let (store, nodes) = (fixture.store.placement_store().unwrap(), ["g1", "g2", "g3"].map(node).into());
+    let planned =
+        serde_json::json!({ "repository": repository, "from": "g3", "reason": "rebuild", "bytes": 0, "copies": 2 });
+    store.moves_add(&VirtualStorage::new("v").unwrap(), &[serde_json::from_value(planned).unwrap()]).await.unwrap();
+    let start = MoveChange::Start { hosts: set(&["g1", "g2", "g3"]) };
+    for change in [start, MoveChange::Unassign, MoveChange::Forget { delay: 0 }] {
+        let id = store.moves_next(Some(&nodes), 1).await.unwrap()[0].id;
+        let step = MoveStep { id, repository, epoch: Some(epoch.to_i64()), change };
+        assert_eq!(store.moves_advance(&[step]).await.unwrap(), Outcome::Done(1));
+    }
+    let taken = store.deletions_take(&nodes, 10, Duration::from_secs(60)).await.unwrap();
+    assert_eq!(taken.len(), 1);
+    store.deletions_end(&taken).await.unwrap();
+    fixture.store.repository_delete(repository, Some(&Fence { epoch, primary: storage("g1") })).await.unwrap();
+}
+
 #[tokio::test]
 async fn frequent_statements_use_indexes_without_table_statistics() {
     let (url, log, _shell) = server().await;
@@ -199,10 +229,14 @@ async fn frequent_statements_use_indexes_without_table_statistics() {
     // A page of a list has many repositories. Its cost does not matter, since `jit` is off, but it must use indexes.
     let is_page = |plan: &Planned| plan.text.starts_with("WITH page");
     assert!(plans.iter().any(is_page), "the plans include pages of repositories");
+    // So has a page of moves.
+    let is_moves = |plan: &Planned| plan.text.contains("FROM moves w WHERE stage = 'waiting'");
+    assert!(plans.iter().any(is_moves), "the plans include pages of moves");
     let bad: BTreeSet<String> = plans
         .iter()
         .filter(|plan| {
-            plan.cost > COST_MAX && !is_page(plan) || LARGE.iter().any(|table| plan.scanned.contains(*table))
+            plan.cost > COST_MAX && !is_page(plan) && !is_moves(plan)
+                || LARGE.iter().any(|table| plan.scanned.contains(*table))
         })
         .map(|plan| format!("{:.0}, reads all of {:?}: {}", plan.cost, plan.scanned, plan.text))
         .collect();

@@ -83,79 +83,83 @@ LANGUAGE sql VOLATILE SET enable_seqscan = off SET jit = off AS $$
 $$;
 COMMENT ON FUNCTION quorate_moves_next IS 'The started moves, and the waiting ones that are next, each with its repository.';
 
-CREATE OR REPLACE FUNCTION quorate_move_advance(one moves, step json) RETURNS boolean LANGUAGE plpgsql VOLATILE AS $$
+CREATE OR REPLACE FUNCTION quorate_step_is_allowed(one moves, change text, seen_epoch bigint) RETURNS boolean
+LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
     held repositories%ROWTYPE;
     assigned text[];
     current text[];
     others text[];
 BEGIN
-    IF step ->> 'do' = 'end' THEN
-        DELETE FROM moves WHERE id = one.id;
+    IF change = 'end' THEN
         RETURN true;
     END IF;
     SELECT * INTO held FROM repositories WHERE repository_id = one.repository_id;
-    IF (held.primary_epoch = (step ->> 'epoch')::bigint) IS NOT TRUE THEN
+    IF (held.primary_epoch = seen_epoch) IS NOT TRUE THEN
         RETURN false;
     END IF;
     assigned := ARRAY(SELECT storage FROM repository_assignments WHERE repository_id = one.repository_id);
-    current := quorate_up_to_date(held);
-    IF step ->> 'do' = 'start' AND one.stage = 'waiting' THEN
-        IF one.target = ANY (assigned || quorate_marked(one.repository_id))
-           OR EXISTS (SELECT FROM deletions WHERE repository_id = one.repository_id AND storage = one.target)
-           OR EXISTS (SELECT FROM moves WHERE repository_id = one.repository_id AND stage <> 'waiting') THEN
-            RETURN false;
-        END IF;
-        -- As an outdated member the target would be needed for writes.
-        IF one.target <> ALL (current) AND one.target <> held."primary" AND EXISTS (
-            SELECT FROM storage_repositories WHERE repository_id = one.repository_id AND storage = one.target) THEN
-            DELETE FROM storage_repositories WHERE repository_id = one.repository_id AND storage = one.target;
-        END IF;
-        INSERT INTO repository_assignments (virtual_storage, relative_path, storage, repository_id)
-        SELECT held.virtual_storage, held.relative_path, host, one.repository_id
-        FROM (SELECT json_array_elements_text(step -> 'hosts') WHERE assigned = '{}' UNION SELECT one.target) AS new (host)
-        WHERE host IS NOT NULL;
-        -- A scan would find it half a second later.
-        INSERT INTO replications (repository_id, virtual_storage, target, copies)
-        SELECT one.repository_id, held.virtual_storage, one.target, cardinality(current)
-        WHERE current <> '{}' AND one.target <> ALL (current) ON CONFLICT DO NOTHING;
-        UPDATE moves SET stage = 'copying', since = clock_timestamp() WHERE id = one.id;
-    ELSIF step ->> 'do' = 'roll_back' AND one.stage = 'copying' AND one.target IS NOT NULL THEN
-        UPDATE moves SET source = target, target = NULL, reason = 'rollback', cancelled = false,
-            copies = (step ->> 'copies')::integer, since = clock_timestamp()
-        WHERE id = one.id;
-    ELSIF step ->> 'do' = 'unassign' AND one.stage = 'copying' AND one.source <> held."primary" THEN
+    IF change = 'start' AND one.stage = 'waiting' THEN
+        RETURN (one.target = ANY (assigned || quorate_marked(one.repository_id))) IS NOT TRUE
+            AND NOT EXISTS (SELECT FROM deletions WHERE repository_id = one.repository_id AND storage = one.target)
+            AND NOT EXISTS (SELECT FROM moves WHERE repository_id = one.repository_id AND stage <> 'waiting');
+    ELSIF change = 'roll_back' AND one.stage = 'copying' THEN
+        RETURN one.target IS NOT NULL;
+    ELSIF change = 'unassign' AND one.stage = 'copying' AND one.source <> held."primary" THEN
+        current := quorate_up_to_date(held);
         others := ARRAY(SELECT unnest(assigned) INTERSECT SELECT unnest(array_remove(current, one.source)));
-        IF cardinality(array_remove(assigned, one.source)) < one.copies OR (one.target IS NOT NULL AND one.target <> ALL (others))
-           OR cardinality(others) < (CASE WHEN one.target IS NULL AND one.source = ANY (current) THEN one.copies ELSE 1 END) THEN
-            RETURN false;
-        END IF;
-        UPDATE storage_repositories SET generation = generation + 1
-        WHERE repository_id = one.repository_id AND generation = held.generation AND storage <> one.source;
-        UPDATE repositories SET generation = generation + 1 WHERE repository_id = one.repository_id;
-        DELETE FROM repository_assignments WHERE repository_id = one.repository_id AND storage = one.source;
-        DELETE FROM replications WHERE repository_id = one.repository_id AND target = one.source;
-        UPDATE moves SET stage = 'unassigned', since = clock_timestamp() WHERE id = one.id;
-    ELSIF step ->> 'do' = 'forget' AND one.stage = 'unassigned' AND assigned <> '{}'
-          AND one.source <> ALL (assigned || current || held."primary"::text) THEN
-        DELETE FROM storage_repositories WHERE repository_id = one.repository_id AND storage = one.source;
-        IF one.source = ANY (quorate_marked(one.repository_id)) THEN
-            PERFORM quorate_end_marks(one.repository_id, one.source, 'completed');
-        END IF;
-        PERFORM quorate_deletion_add(held, one.source, NULL, (step ->> 'delay')::bigint);
-        DELETE FROM moves WHERE id = one.id;
-    ELSE
-        RETURN false;
+        RETURN cardinality(array_remove(assigned, one.source)) >= one.copies AND (one.target IS NULL OR one.target = ANY (others))
+            AND cardinality(others) >= (CASE WHEN one.target IS NULL AND one.source = ANY (current) THEN one.copies ELSE 1 END);
     END IF;
-    RETURN true;
+    RETURN (change = 'forget' AND one.stage = 'unassigned' AND assigned <> '{}'
+            AND one.source <> ALL (assigned || quorate_up_to_date(held) || held."primary"::text)) IS TRUE;
 END $$;
-COMMENT ON FUNCTION quorate_move_advance IS 'Makes one step of a move, if the locked repository allows it.';
+COMMENT ON FUNCTION quorate_step_is_allowed IS 'Whether the locked repository allows this step of a move.';
 
+CREATE OR REPLACE FUNCTION quorate_moves_start(chosen moves[], hosts json) RETURNS void LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    -- As an outdated member the target would be needed for writes.
+    DELETE FROM storage_repositories s USING unnest(chosen) m JOIN repositories r USING (repository_id)
+    WHERE s.repository_id = m.repository_id AND s.storage = m.target AND m.target <> r."primary"
+      AND s.generation IS DISTINCT FROM r.generation;
+    INSERT INTO repository_assignments (virtual_storage, relative_path, storage, repository_id)
+    SELECT r.virtual_storage, r.relative_path, host, repository_id FROM unnest(chosen) m JOIN repositories r USING (repository_id),
+    LATERAL (SELECT json_array_elements_text(hosts -> m.id::text)
+             WHERE NOT EXISTS (SELECT FROM repository_assignments a WHERE a.repository_id = m.repository_id)
+             UNION SELECT m.target) AS new (host)
+    WHERE host IS NOT NULL;
+    -- A scan would find them half a second later.
+    INSERT INTO replications (repository_id, virtual_storage, target, copies)
+    SELECT repository_id, r.virtual_storage, m.target, cardinality(current)
+    FROM unnest(chosen) m JOIN repositories r USING (repository_id), quorate_up_to_date(r) AS current
+    WHERE current <> '{}' AND m.target <> ALL (current) ON CONFLICT DO NOTHING;
+    UPDATE moves SET stage = 'copying', since = clock_timestamp() WHERE id = ANY (ARRAY(SELECT id FROM unnest(chosen)));
+END $$;
+COMMENT ON FUNCTION quorate_moves_start IS 'Assigns the targets. A repository without assignments first gets the `hosts` of its move.';
+
+CREATE OR REPLACE FUNCTION quorate_moves_unassign(chosen moves[]) RETURNS void LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    UPDATE storage_repositories s SET generation = s.generation + 1 FROM unnest(chosen) m JOIN repositories r USING (repository_id)
+    WHERE s.repository_id = m.repository_id AND s.generation = r.generation AND s.storage <> m.source;
+    UPDATE repositories SET generation = generation + 1 WHERE repository_id = ANY (ARRAY(SELECT repository_id FROM unnest(chosen)));
+    DELETE FROM repository_assignments a USING unnest(chosen) m WHERE a.repository_id = m.repository_id AND a.storage = m.source;
+    DELETE FROM replications q USING unnest(chosen) m WHERE q.repository_id = m.repository_id AND q.target = m.source;
+    UPDATE moves SET stage = 'unassigned', since = clock_timestamp() WHERE id = ANY (ARRAY(SELECT id FROM unnest(chosen)));
+END $$;
+COMMENT ON FUNCTION quorate_moves_unassign IS 'Ends the assignments of the sources, and makes their replicas outdated.';
+
+CREATE OR REPLACE FUNCTION quorate_moves_forget(chosen moves[], delays json) RETURNS void LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    DELETE FROM storage_repositories s USING unnest(chosen) m WHERE s.repository_id = m.repository_id AND s.storage = m.source;
+    PERFORM quorate_end_marks(repository_id, source, 'completed') FROM unnest(chosen) WHERE source = ANY (quorate_marked(repository_id));
+    PERFORM quorate_deletion_add(r, m.source, NULL, (delays ->> m.id::text)::bigint)
+    FROM unnest(chosen) m JOIN repositories r USING (repository_id);
+    DELETE FROM moves WHERE id = ANY (ARRAY(SELECT id FROM unnest(chosen)));
+END $$;
+COMMENT ON FUNCTION quorate_moves_forget IS 'Replaces the records of the sources by deletions, each with the delay of its move.';
+
+-- Each kind of step is made for all moves together. The joins must look each row up by its key.
 CREATE OR REPLACE FUNCTION quorate_moves_advance(steps json) RETURNS json LANGUAGE plpgsql VOLATILE
-SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off AS $$
 DECLARE
-    step json;
-    one moves%ROWTYPE;
+    kind record;
     ids bigint[] := ARRAY(SELECT (s ->> 'repository')::bigint FROM json_array_elements(steps) AS s);
     made bigint[] := '{}';
 BEGIN
@@ -167,21 +171,34 @@ BEGIN
     PERFORM FROM repositories WHERE repository_id = ANY (ids) ORDER BY repository_id FOR NO KEY UPDATE;
     -- The triggers would take most of the time. Their work is done once for all steps.
     PERFORM set_config('quorate.quiet', 'on', true), set_config('quorate.moving', 'on', true);
-    FOR step IN SELECT json_array_elements(steps) LOOP
-        SELECT * INTO one FROM moves WHERE id = (step ->> 'id')::bigint AND repository_id = (step ->> 'repository')::bigint;
-        IF FOUND AND quorate_move_advance(one, step) THEN
-            made := made || one.repository_id;
-        END IF;
+    FOR kind IN
+        SELECT "do", array_agg(one) AS chosen, json_object_agg((one).id, coalesce(hosts, delay, copies)) AS details FROM (
+            SELECT DISTINCT ON (s.repository) m AS one, s.*
+            FROM json_to_recordset(steps) AS s (id bigint, repository bigint, epoch bigint, "do" text, hosts json, delay json, copies json),
+            LATERAL (SELECT m FROM moves m WHERE m.id = s.id AND m.repository_id = s.repository OFFSET 0) found
+            WHERE quorate_step_is_allowed(m, s."do", s.epoch) ORDER BY s.repository, s.id) allowed
+        GROUP BY "do"
+    LOOP
+        CASE kind."do"
+            WHEN 'start' THEN PERFORM quorate_moves_start(kind.chosen, kind.details);
+            WHEN 'unassign' THEN PERFORM quorate_moves_unassign(kind.chosen);
+            WHEN 'forget' THEN PERFORM quorate_moves_forget(kind.chosen, kind.details);
+            WHEN 'end' THEN DELETE FROM moves WHERE id = ANY (ARRAY(SELECT id FROM unnest(kind.chosen)));
+            WHEN 'roll_back' THEN
+                UPDATE moves SET source = target, target = NULL, reason = 'rollback', cancelled = false,
+                    copies = (kind.details ->> id::text)::integer, since = clock_timestamp()
+                WHERE id = ANY (ARRAY(SELECT id FROM unnest(kind.chosen)));
+        END CASE;
+        made := made || ARRAY(SELECT repository_id FROM unnest(kind.chosen));
     END LOOP;
     PERFORM set_config('quorate.quiet', 'off', true), set_config('quorate.moving', 'off', true);
     IF made <> '{}' THEN
-        ids := ARRAY(SELECT DISTINCT unnest(made));
-        PERFORM quorate_raise_facts(ids);
-        PERFORM quorate_repositories_changed(ids);
+        PERFORM quorate_raise_facts(made);
+        PERFORM quorate_repositories_changed(made);
         PERFORM quorate_announce_each('replicas', (
             SELECT jsonb_agg(jsonb_build_array(virtual_storage, relative_path, repository_id))
-            FROM repositories WHERE repository_id = ANY (ids)));
+            FROM repositories WHERE repository_id = ANY (made)));
     END IF;
     RETURN json_build_object('outcome', 'done', 'copies', cardinality(made));
 END $$;
-COMMENT ON FUNCTION quorate_moves_advance IS 'Makes steps of moves. `copies` in the result counts those that were allowed.';
+COMMENT ON FUNCTION quorate_moves_advance IS 'Makes steps of moves, one for each repository at most. `copies` in the result counts those that were allowed.';

@@ -1,4 +1,4 @@
-//! The checks of moves and deletions, for the memory store and SQLite. PostgreSQL has them in `quorate_move_advance` and
+//! The checks of moves and deletions, for the memory store and SQLite. PostgreSQL has them in `quorate_moves_advance` and
 //! `quorate_deletions_take`; the conformance tests compare all three.
 
 use super::{Deletion, MoveChange, MoveStep};

@@ -51,7 +51,7 @@ pub trait PlacementStore: Send + Sync {
     /// Returns the started moves, and then so many `waiting` ones; each kind by reason, then by age. With `targets` only those wait here
     /// that are next for their repository, and have one of these targets or none.
     fn moves_next<'a>(&'a self, targets: Option<&'a BTreeSet<NodeId>>, waiting: u32) -> Answer<'a, Vec<StoredMove>>;
-    /// Makes the steps that are allowed, and returns their number. A move has at most one. After an error some may have been made.
+    /// Makes the steps that are allowed, and returns their number. A repository has at most one. After an error some may have been made.
     fn moves_advance<'a>(&'a self, steps: &'a [MoveStep]) -> Answer<'a, Outcome<u32>>;
     /// Deletes a repository, and after `delay` its data on `hosts` and wherever it is on record, under a new epoch.
     fn repository_erase<'a>(
