@@ -229,7 +229,7 @@ async fn frequent_statements_use_indexes_without_table_statistics() {
     // A page of a list has many repositories. Its cost does not matter, since `jit` is off, but it must use indexes.
     let is_page = |plan: &Planned| plan.text.starts_with("WITH page");
     assert!(plans.iter().any(is_page), "the plans include pages of repositories");
-    // So has a page of moves.
+    // The same holds for a page of moves.
     let is_moves = |plan: &Planned| plan.text.contains("FROM moves w WHERE stage = 'waiting'");
     assert!(plans.iter().any(is_moves), "the plans include pages of moves");
     let bad: BTreeSet<String> = plans

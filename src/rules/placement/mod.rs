@@ -17,6 +17,7 @@ mod throttle;
 #[doc(hidden)]
 pub use plan::{Goal, PlacementFacts, plan};
 pub use plan::{Handovers, Obstacle, Plan, Unplaced};
+#[cfg(feature = "runtime")]
 pub(crate) use room::Arrivals;
 pub use settings::{PlacementSettings, RebuildHalt};
 pub use step::Delay;

@@ -1,7 +1,9 @@
 //! Whether a disk has room for a replica. Plans and the mover both ask here.
 
 use super::{MoveReason, NodeCondition};
+#[cfg(feature = "runtime")]
 use crate::rules::{ids::NodeId, time::Timestamp};
+#[cfg(feature = "runtime")]
 use std::{collections::BTreeMap, time::Duration};
 
 /// While a service imports, it may have the data so many times: as a file, in its journal, and in its place.
@@ -9,6 +11,7 @@ const IMPORT_FACTOR: u64 = 3;
 /// A rebalancing fills no disk nearer to the watermark than this, in percent. Replicas grow, so one that just fits would soon move again.
 const HEADROOM: u8 = 5;
 /// After so long the mover knows the disk as a copy has left it: the node measures, reports and is surveyed each second.
+#[cfg(feature = "runtime")]
 const REPORT_DELAY: Duration = Duration::from_secs(4);
 
 impl NodeCondition {
@@ -20,8 +23,8 @@ impl NodeCondition {
         })
     }
 
-    /// Whether a replica may move here. One that must move only has to fit. A rebalancing leaves room for the import, too, so that it
-    /// never causes a move back, even if the replica takes more room than its size.
+    /// Whether a replica may move here. One that must move only has to fit. A rebalancing leaves room for the import, too, so that a
+    /// replica which takes up to three times its size does not move off again.
     pub(super) fn has_room_for(&self, reason: MoveReason, bytes: u64, watermark: u8) -> bool {
         if !MoveReason::REBALANCING.contains(&reason) {
             return self.has_room(bytes, watermark);
@@ -32,12 +35,14 @@ impl NodeCondition {
 }
 
 /// The copies that a node's report may not show yet. Near the watermark they take turns.
+#[cfg(feature = "runtime")]
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
     /// By target and move: the size, and when it last ran.
     copies: BTreeMap<NodeId, BTreeMap<i64, (u64, Timestamp)>>,
 }
 
+#[cfg(feature = "runtime")]
 impl Arrivals {
     /// Records that a move starts, or still runs.
     pub(crate) fn add(&mut self, now: Timestamp, to: NodeId, id: i64, bytes: u64) {
@@ -78,6 +83,7 @@ mod tests {
         assert!(fits(MoveReason::Balance, 10) && !fits(MoveReason::Balance, 11));
     }
 
+    #[cfg(feature = "runtime")]
     #[test]
     fn near_the_watermark_a_copy_waits_until_the_report_shows_the_one_before() {
         let (mut arrivals, node) = (Arrivals::default(), half_full());

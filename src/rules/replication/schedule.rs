@@ -21,6 +21,7 @@ const REPOSITORIES_MAX: usize = 1_000;
 /// While more single repositories wait, as in a rebuild, each scan of one is followed by a pause of so many times its length.
 const BACKLOG: (usize, u32) = (100, 9);
 /// Delay of a claim after a transfer while others run, so that short ones are replaced together.
+#[cfg(feature = "runtime")]
 const GATHER: Duration = Duration::from_millis(10);
 /// Minimum time between two scans of a virtual storage that changes caused.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
@@ -176,6 +177,7 @@ impl ReplicationSchedule {
     }
 
     /// Schedules a claim after a transfer, while so many others are `running`.
+    #[cfg(feature = "runtime")]
     pub(crate) fn transfer_ended(&mut self, now: Timestamp, running: usize) {
         let due = if running == 0 { now } else { now.after(GATHER) };
         self.claim = Some(self.claim.map_or(due, |claim| claim.min(due)));

@@ -175,6 +175,7 @@ fn after_a_database_error_the_same_query_is_repeated_with_growing_pauses() {
     }
 }
 
+#[cfg(feature = "runtime")]
 #[test]
 fn short_transfers_are_replaced_by_one_claim() {
     let mut schedule = resting();
