@@ -137,6 +137,22 @@ async fn data_loss_is_recorded_before_the_node_counts_as_up() {
 }
 
 #[actix::test]
+async fn a_loss_is_recorded_also_if_a_restored_database_has_no_log_of_the_node() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    world.repository("r", &["g1", "g2", "g3"]).await;
+    let backup = world.store.backup();
+    has(&world, "g2", log("g2", None)).await;
+    on_record(&world, "g2", &log("g2", None)).await;
+    world.store.restore(&backup);
+    assert_eq!(world.store.epoch_logs().await.unwrap().get(&node("g2")), None);
+    has(&world, "g2", log("another", None)).await;
+    on_record(&world, "g2", &log("another", None)).await;
+    verdict(&one, "g2", Verdict::Healthy).await;
+    assert!(generation(&one, "g2").await < Generation(0));
+}
+
+#[actix::test]
 async fn a_continued_or_first_log_is_no_data_loss() {
     let world = World::new(Profile::Default);
     let one = world.supervisor("s1").await;

@@ -81,10 +81,17 @@ impl LogKeeper {
     async fn record(&self, store: &dyn EpochLogStore, told: Differing) -> bool {
         let change = |(node, Unrecorded { seen, log })| EpochLogChange { node, seen, log };
         let changes: Vec<EpochLogChange> = told.into_iter().map(change).collect();
-        let logs = self.within(StoreOp::EpochLogsRecord, store.epoch_logs_record(&changes)).await;
-        let answered = logs.is_some();
-        self.on_record(logs.unwrap_or_default()).await;
-        answered
+        let Some(logs) = self.within(StoreOp::EpochLogsRecord, store.epoch_logs_record(&changes)).await else {
+            return false;
+        };
+        // A restored database may lack a record. No change would ever match, so it gets the record back first.
+        let forgotten = changes.into_iter().filter(|change| !logs.contains_key(&change.node));
+        let forgotten: Vec<_> = forgotten
+            .filter_map(|EpochLogChange { node, seen, .. }| Some(EpochLogChange { node, seen: None, log: seen? }))
+            .collect();
+        self.on_record(logs).await;
+        forgotten.is_empty()
+            || self.within(StoreOp::EpochLogsRecord, store.epoch_logs_record(&forgotten)).await.is_some()
     }
 
     async fn lose_all(&self, store: &dyn EpochLogStore) {
@@ -115,11 +122,11 @@ impl LogKeeper {
                 None => return false,
             }
         }
-        let recorded = self.record(store, BTreeMap::from([(node.clone(), differs)])).await;
-        if recorded {
+        let answered = self.record(store, BTreeMap::from([(node.clone(), differs.clone())])).await;
+        if answered && (replicas > 0 || self.logs.of(node) == Some(differs.log)) {
             telemetry::replicas_lost(node, replicas);
         }
-        recorded
+        answered
     }
 
     async fn on_record(&self, logs: BTreeMap<NodeId, EpochLog>) {
