@@ -75,6 +75,40 @@ fn an_outdated_route_does_not_raise_the_write_quorum_of_other_calls() {
     assert!(world.run_until(ms(100), |world| world.clients.took.contains_key(&running)));
 }
 
+/// The last call has the route from before both replicas moved, as a slow upload has.
+fn is_confirmed_with_the_route_from_before_moves(before: impl FnOnce(&mut World)) {
+    let mut world = World::new(1, 5, false, false);
+    (3..5).for_each(|node| world.reassign(node));
+    assert!(world.run_until(ms(5_000), |world| world.database.deleting.is_empty()));
+    world.completes(WRITE, ms(5_000)).unwrap();
+    let outdated = world.database.routes.last().unwrap().clone();
+    for (from, to) in [(1, 3), (2, 4)] {
+        world.reassign(to);
+        assert!(world.run_until(ms(10_000), |world| world.is_in_sync(to)));
+        world.reassign(from);
+        world.completes(WRITE, ms(5_000)).unwrap();
+    }
+    before(&mut world);
+    world.database.routes.push(outdated);
+    let call = world.begin(WRITE, ms(5_000));
+    assert!(world.run_until(ms(1_000), |world| world.clients.took.contains_key(&call)));
+    assert!([0, 3, 4].iter().all(|node| world.nodes[*node].disk.data.values.contains(&call)));
+}
+
+#[test]
+fn an_idle_primary_confirms_a_write_that_began_before_its_replicas_moved() {
+    is_confirmed_with_the_route_from_before_moves(|world| {
+        world.run_for(ms(60_000));
+        // After each input an idle node may be evicted, and then forgets its route.
+        (0..50).for_each(|_| world.deliver(0, Input::Timer));
+    });
+}
+
+#[test]
+fn a_write_that_began_before_replicas_moved_is_confirmed_after_a_comparison() {
+    is_confirmed_with_the_route_from_before_moves(|world| world.deliver(0, Input::Comparison));
+}
+
 #[test]
 fn a_replica_that_is_no_host_any_more_gets_no_data() {
     let mut world = cluster();
