@@ -153,6 +153,19 @@ async fn a_loss_is_recorded_also_if_a_restored_database_has_no_log_of_the_node()
 }
 
 #[actix::test]
+async fn a_promoted_standby_gets_the_epoch_logs_that_it_lacks() {
+    let world = World::new(Profile::Default);
+    let _one = world.supervisor("s1").await;
+    let standby = world.store.backup();
+    has(&world, "g2", log("g2", None)).await;
+    on_record(&world, "g2", &log("g2", None)).await;
+    world.store.restore(&standby);
+    world.store.replace_database();
+    assert_eq!(world.store.epoch_logs().await.unwrap().get(&node("g2")), None);
+    on_record(&world, "g2", &log("g2", None)).await;
+}
+
+#[actix::test]
 async fn a_continued_or_first_log_is_no_data_loss() {
     let world = World::new(Profile::Default);
     let one = world.supervisor("s1").await;

@@ -86,18 +86,10 @@ impl<B: Clone> Primary<B> {
         Some((head, Position { epoch: self.route.claim.epoch, index: head.index + 1, run: self.run }))
     }
 
-    /// A route can be older than the members, as that of an upload during which replicas have moved. If its hosts are too few of them
-    /// for a write quorum, the other members stay, because no later call may come with a better route.
     pub(super) fn reroute(&mut self, now: Timestamp, local: &Local<B>, route: Route) {
         let head = local.certain().map_or(0, |history| history.head().index);
-        let mut hosts = route.hosts.clone();
-        if let Some(members) = &self.confirmation.members
-            && members.names.intersection(&hosts).count() < route.copies
-        {
-            hosts.extend(members.names.iter().cloned());
-        }
-        self.peers.retain(|name, _| hosts.contains(name));
-        for name in hosts.iter().filter(|name| **name != local.name) {
+        self.peers.retain(|name, _| route.hosts.contains(name));
+        for name in route.hosts.iter().filter(|name| **name != local.name) {
             self.peers.entry(name.clone()).or_insert_with(|| Peer::new(now, head));
         }
         self.route = route;

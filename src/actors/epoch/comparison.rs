@@ -17,7 +17,7 @@ use crate::{
         health::Verdict,
         ids::{NodeId, RepositoryId},
     },
-    store::{EpochLogStore, HealthStore, ListedRepository, StoreError, StoreOp},
+    store::{EpochLogChange, EpochLogStore, HealthStore, ListedRepository, StoreError, StoreOp},
     telemetry,
     transport::LatestRecords,
 };
@@ -134,7 +134,7 @@ impl Comparison {
                     found.entry(repository).or_default().merge(one);
                 }
             }
-            is_complete &= self.restore(store, &found).await;
+            is_complete &= self.restore(store, &found).await && self.restore_logs(store, &due).await;
             let writes = found.iter().filter_map(|(id, one)| Some((*id, one.latest_write()?.0)));
             self.restored.extend(writes);
             self.is_partial = true;
@@ -154,6 +154,16 @@ impl Comparison {
             self.retry.pause();
         }
         of_this_era
+    }
+
+    /// Records the epoch logs that the database lacks, or the next supervisor would take an empty disk for a node's first one.
+    /// Returns whether it answered.
+    async fn restore_logs(&self, store: &dyn EpochLogStore, nodes: &[NodeId]) -> bool {
+        let known = |node: &NodeId| {
+            Some(EpochLogChange { node: node.clone(), seen: None, log: self.shared.epoch_logs.of(node)? })
+        };
+        let logs: Vec<_> = nodes.iter().filter_map(known).collect();
+        logs.is_empty() || self.within(StoreOp::EpochLogsRecord, store.epoch_logs_record(&logs)).await.is_some()
     }
 
     /// Corrects the database. Returns whether it answered.
