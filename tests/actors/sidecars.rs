@@ -99,6 +99,18 @@ async fn a_sidecar_gets_no_decision_before_the_database_was_compared_with_all_no
     wait::until("the request is carried out", LIMIT, || sidecar.was_served()).await;
 }
 
+#[actix::test]
+async fn a_primary_that_asks_gets_the_present_route_for_its_write_quorum() {
+    let world = World::new(Profile::Default);
+    let sidecar = Sidecar::asking_for(&world, RequestKind::Route(Some(3))).await;
+    let _one =
+        Supervisor::assemble(world.config("s1"), Ports::new(world.store.clone(), sidecar.clone())).await.unwrap();
+    wait::until("the request is carried out", LIMIT, || sidecar.was_served()).await;
+    let Some(Reply::Route(route)) = sidecar.replies.lock().unwrap().pop() else { panic!("no route") };
+    assert_eq!((route.claim, route.copies, route.demanded), (sidecar.request.claim, 3, Some(3)));
+    assert_eq!(route.hosts, ["g1", "g2", "g3"].map(storage).into());
+}
+
 /// A connection to the database that panics in its first acknowledgement.
 #[derive(Default)]
 struct PanicsOnce(AtomicBool);

@@ -95,9 +95,14 @@ impl<B: Clone> Confirmation<B> {
         self.members.as_ref().is_some_and(|members| members.names.contains(name))
     }
 
+    /// When the oldest position should be confirmed.
+    pub(super) fn next_due(&self) -> Option<Timestamp> {
+        self.waiters.front().map(|oldest| oldest.due)
+    }
+
     /// Whether a call has waited for its quorum longer than it should.
     pub(super) fn is_overdue(&self, now: Timestamp) -> bool {
-        self.waiters.front().is_some_and(|oldest| oldest.due <= now)
+        self.next_due().is_some_and(|due| due <= now)
     }
 
     /// The generation that this replica is to store.

@@ -1,8 +1,8 @@
 //! The state machine of one repository on one node: checks each input against the fence, and passes it to the current role.
 
 use super::{
-    Call, CallId, Claim, Doubt, Effect, Entry, Input, Kind, Lag, Message, Output, Refusal, Request, RequestKind, Round,
-    Route, State, Stored,
+    Call, CallId, Claim, Doubt, Effect, Entry, GRACE, Input, Kind, Lag, Message, Output, Refusal, Reply, Request,
+    RequestKind, Round, Route, State, Stored,
     backup::Backup,
     confirmation::Members,
     io::Step,
@@ -34,6 +34,8 @@ pub struct Replica<B> {
     called_at: Timestamp,
     /// While it is isolated: when it tells a supervisor.
     complain_at: Option<Timestamp>,
+    /// While it lacks a write quorum: when it asks for the present route.
+    ask_route_at: Option<Timestamp>,
 }
 
 enum Role<B> {
@@ -58,7 +60,8 @@ impl<B: Clone> Replica<B> {
     #[must_use]
     pub fn open(name: Storage, stored: Stored, seed: u64, suspended: Option<Suspended>) -> Self {
         let (local, role) = (Local::open(name, stored, seed), Role::idle(suspended));
-        Self { local, role, queue: Queue::default(), called_at: Timestamp::default(), complain_at: None }
+        let (queue, called_at, complain_at, ask_route_at) = Default::default();
+        Self { local, role, queue, called_at, complain_at, ask_route_at }
     }
 
     /// What this replica has.
@@ -177,6 +180,7 @@ impl<B: Clone> Replica<B> {
             (Input::Disconnected(name), Role::Primary(primary)) => {
                 primary.peer(&name).into_iter().for_each(|peer| peer.disconnected())
             }
+            (Input::Reply(_, Reply::Route(route)), _) => self.correct_route(now, route),
             (Input::Reply(id, reply), Role::Takeover(takeover)) => takeover.reply(now, id, reply),
             (Input::Reply(id, reply), Role::Primary(primary)) => {
                 primary.confirmation.reply(step, local, &primary.route, id, reply)
@@ -226,14 +230,28 @@ impl<B: Clone> Replica<B> {
         self.called_at = step.now;
         match &mut self.role {
             Role::Backup(_) => self.take_over(step, route),
-            Role::Takeover(takeover) => takeover.route.updated(route).into_iter().for_each(|new| takeover.route = new),
-            Role::Primary(primary) => {
-                primary.route.updated(route).into_iter().for_each(|new| primary.reroute(step.now, &self.local, new))
-            }
+            Role::Takeover(_) | Role::Primary(_) => self.reroute(step.now, |known| known.updated(route)),
             Role::Suspended(suspended) => {
                 let suspended = Some(suspended.clone());
                 self.role = Role::Primary(Box::new(Primary::new(step, &mut self.local, route, suspended)));
             }
+        }
+    }
+
+    fn reroute(&mut self, now: Timestamp, next: impl FnOnce(&Route) -> Option<Route>) {
+        match &mut self.role {
+            Role::Takeover(takeover) => next(&takeover.route).into_iter().for_each(|new| takeover.route = new),
+            Role::Primary(primary) => {
+                next(&primary.route).into_iter().for_each(|new| primary.reroute(now, &self.local, new))
+            }
+            Role::Backup(_) | Role::Suspended(_) => {}
+        }
+    }
+
+    /// Takes a supervisor's route even if its version is lower: the database may have been restored since a call began.
+    fn correct_route(&mut self, now: Timestamp, route: Route) {
+        if self.ask_route_at.is_some() && self.local.durable.fence.as_ref() == Some(&route.claim) {
+            self.reroute(now, |known| if known.version > route.version { Some(route) } else { known.updated(route) });
         }
     }
 
@@ -312,6 +330,7 @@ impl<B: Clone> Replica<B> {
             _ => {}
         }
         self.complain(step);
+        self.ask_for_route(step);
         let has_no_call = match &self.role {
             Role::Takeover(_) => true,
             Role::Primary(primary) => !primary.has_calls(),
@@ -322,6 +341,21 @@ impl<B: Clone> Replica<B> {
             self.role = Role::idle(self.suspend());
         }
         self.local.sync(step);
+    }
+
+    /// A call has the route from when it began. Replicas can move during an upload, and no later call need come.
+    fn ask_for_route(&mut self, step: &mut Step<B>) {
+        let route = match &self.role {
+            Role::Takeover(takeover) if takeover.is_isolated() => &takeover.route,
+            Role::Primary(primary) if primary.confirmation.next_due().is_some_and(|due| step.has_reached(due)) => {
+                &primary.route
+            }
+            _ => return self.ask_route_at = None,
+        };
+        if step.repeats(self.ask_route_at.get_or_insert(step.now.after(GRACE)), || ISOLATED_FOR) {
+            let kind = RequestKind::Route(route.demanded);
+            step.emit(Effect::Ask(Request { claim: route.claim.clone(), id: 0, kind }));
+        }
     }
 
     /// The supervisors may reach replicas that this primary does not.

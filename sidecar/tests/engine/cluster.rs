@@ -349,7 +349,7 @@ impl Cluster {
             }
             RequestKind::HandOver(to) => self.elect(path, &to),
             RequestKind::Import { replica, replaces } => order(&replica, Order::Import(claim, replaces)),
-            RequestKind::Isolated => {}
+            RequestKind::Isolated | RequestKind::Route(_) => {}
             RequestKind::Lost => panic!("no test replaces a disk"),
         }
     }

@@ -317,6 +317,7 @@ impl World {
                 self,
                 Reply::InSync(Generation(self.database.rows.generation), self.named(self.database.rows.in_sync())),
             ),
+            RequestKind::Route(_) => reply(self, Reply::Route(self.route())),
             RequestKind::HandOver(to) => {
                 self.records.count("requests to hand over");
                 self.elect(self.index(&to));

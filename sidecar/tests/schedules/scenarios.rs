@@ -75,29 +75,44 @@ fn an_outdated_route_does_not_raise_the_write_quorum_of_other_calls() {
     assert!(world.run_until(ms(100), |world| world.clients.took.contains_key(&running)));
 }
 
-/// The last call has the route from before both replicas moved, as a slow upload has.
-fn is_confirmed_with_the_route_from_before_moves(before: impl FnOnce(&mut World)) {
-    let mut world = World::new(1, 5, false, false);
-    (3..5).for_each(|node| world.reassign(node));
-    assert!(world.run_until(ms(5_000), |world| world.database.deleting.is_empty()));
-    world.completes(WRITE, ms(5_000)).unwrap();
-    let outdated = world.database.routes.last().unwrap().clone();
-    for (from, to) in [(1, 3), (2, 4)] {
-        world.reassign(to);
-        assert!(world.run_until(ms(10_000), |world| world.is_in_sync(to)));
-        world.reassign(from);
-        world.completes(WRITE, ms(5_000)).unwrap();
+/// Makes these of five nodes the hosts, without any call.
+fn moves_to(world: &mut World, hosts: &[usize]) {
+    let before = world.database.rows.hosts.clone();
+    for node in hosts.iter().copied().filter(|node| !before.contains(node)) {
+        world.reassign(node);
+        assert!(world.run_until(ms(10_000), |world| world.is_in_sync(node)));
     }
-    before(&mut world);
-    world.database.routes.push(outdated);
-    let call = world.begin(WRITE, ms(5_000));
-    assert!(world.run_until(ms(1_000), |world| world.clients.took.contains_key(&call)));
-    assert!([0, 3, 4].iter().all(|node| world.nodes[*node].disk.data.values.contains(&call)));
+    before.into_iter().filter(|node| !hosts.contains(node)).for_each(|node| world.reassign(node));
+    assert!(world.run_until(ms(10_000), |world| world.database.deleting.is_empty()));
+}
+
+/// The last call has the route from before a change of the hosts, as a slow upload has.
+fn is_confirmed_with_an_outdated_route(meanwhile: impl Fn(&mut World)) {
+    let changes: [(&[usize], &[usize]); 4] =
+        [(&[0, 1, 2], &[0, 3, 4]), (&[0], &[0, 1, 2]), (&[0, 1], &[0, 1, 2, 3, 4]), (&[0, 1, 2], &[0])];
+    for ((before, after), is_written) in changes.into_iter().flat_map(|change| [(change, false), (change, true)]) {
+        let mut world = World::new(1, 5, false, false);
+        world.completes(WRITE, ms(5_000)).unwrap();
+        moves_to(&mut world, before);
+        world.completes(WRITE, ms(5_000)).unwrap();
+        let outdated = world.database.routes.last().unwrap().clone();
+        moves_to(&mut world, after);
+        if is_written {
+            world.completes(WRITE, ms(5_000)).unwrap();
+        }
+        meanwhile(&mut world);
+        world.database.routes.push(outdated);
+        let call = world.begin(WRITE, ms(5_000));
+        let is_confirmed = world.run_until(ms(1_500), |world| world.clients.took.contains_key(&call));
+        assert!(is_confirmed, "from {before:?} to {after:?}, {is_written}");
+        let having = after.iter().filter(|node| world.nodes[**node].disk.data.values.contains(&call));
+        assert!(having.count() > after.len() / 2);
+    }
 }
 
 #[test]
 fn an_idle_primary_confirms_a_write_that_began_before_its_replicas_moved() {
-    is_confirmed_with_the_route_from_before_moves(|world| {
+    is_confirmed_with_an_outdated_route(|world| {
         world.run_for(ms(60_000));
         // After each input an idle node may be evicted, and then forgets its route.
         (0..50).for_each(|_| world.deliver(0, Input::Timer));
@@ -106,7 +121,18 @@ fn an_idle_primary_confirms_a_write_that_began_before_its_replicas_moved() {
 
 #[test]
 fn a_write_that_began_before_replicas_moved_is_confirmed_after_a_comparison() {
-    is_confirmed_with_the_route_from_before_moves(|world| world.deliver(0, Input::Comparison));
+    is_confirmed_with_an_outdated_route(|world| world.deliver(0, Input::Comparison));
+}
+
+#[test]
+fn a_primary_takes_over_with_a_route_from_before_its_replicas_moved() {
+    is_confirmed_with_an_outdated_route(|world| {
+        world.run_for(ms(5_000));
+        let others: Vec<_> = (1..5).filter(|node| !world.database.rows.hosts.contains(node)).collect();
+        others.into_iter().for_each(|node| world.kill(node, false, ms(600_000)));
+        world.kill(0, false, ms(0));
+        world.run_for(ms(1));
+    });
 }
 
 #[test]

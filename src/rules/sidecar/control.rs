@@ -125,11 +125,15 @@ pub enum RequestKind {
     },
     /// Record that the primary's replica is lost. No reply.
     Lost,
+    /// The present route, with [`Route::demanded`].
+    Route(Option<u32>),
 }
 
 /// A supervisor's response to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
+    /// To [`RequestKind::Route`].
+    Route(Route),
     /// The database has committed [`RequestKind::Acknowledge`].
     Acknowledged {
         /// The new generation.

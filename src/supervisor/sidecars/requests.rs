@@ -7,7 +7,7 @@ use crate::{
         election::{ElectionFacts, FailedWrites, Primary, Target, WriteFailure},
         epoch::Generation,
         ids::{NodeId, Storage},
-        sidecar::{Claim, HandOver, Order, Reply, Request, RequestKind, hand_over},
+        sidecar::{Claim, HandOver, Order, Reply, Request, RequestKind, Route, hand_over},
     },
     store::ElectionSnapshot,
     supervisor::{
@@ -40,6 +40,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             RequestKind::InSync => {
                 let reply = Reply::InSync(facts.generation.unwrap_or(LOST), facts.up_to_date());
                 return Ok(Some(Order::Reply(id, reply)));
+            }
+            RequestKind::Route(copies) => {
+                let version = (facts.era, facts.facts_version);
+                let route = Route::new(claim, version, &self.replica_set(facts), copies.into());
+                return Ok(Some(Order::Reply(id, Reply::Route(route))));
             }
             RequestKind::Acknowledge(applied, copies) => {
                 return Ok(Some(Order::Reply(id, self.change_in_sync(primary, applied, copies).await?)));
