@@ -105,17 +105,24 @@ async fn serve(
     mut incoming: Streaming<Bytes>,
     outgoing: &Outgoing,
 ) -> Result<Infallible, Status> {
-    let ToSidecar::Hello(hello) = next(&mut incoming).await? else {
+    let ToSidecar::Hello(mut hello) = next(&mut incoming).await? else {
         return Err(Status::invalid_argument("the stream must begin with `Hello`"));
     };
-    node.membership.join(hello).await.map_err(Status::failed_precondition)?;
+    node.membership.join(&hello).await.map_err(Status::failed_precondition)?;
     let supervisor = Supervisor { outgoing: outgoing.clone(), deciding_at: None, awaited: HashMap::new() };
     node.supervisors.all().insert(number, supervisor);
     let (mut tasks, mut commands) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
     loop {
         match next(&mut incoming).await? {
-            ToSidecar::Hello(hello) => node.membership.join(hello).await.map_err(Status::failed_precondition)?,
+            ToSidecar::Hello(next) => {
+                hello = next;
+                node.membership.join(&hello).await.map_err(Status::failed_precondition)?;
+            }
             ToSidecar::Heartbeat { is_deciding } => {
+                // The last `Hello` may be a late one, or from a supervisor without the database.
+                if is_deciding {
+                    node.membership.learn(&hello);
+                }
                 node.supervisors.with(number, |of| of.deciding_at = is_deciding.then(Instant::now));
                 let ((findings, totals), log) = (node.engine.findings(), node.membership.log());
                 let (problem, blocked) = (node.health.problem(), node.engine.blocked());
@@ -149,5 +156,50 @@ async fn serve(
             }
             ToSidecar::Cancel(id) => commands.remove(&id).iter().for_each(AbortHandle::abort),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Settings, Sidecar};
+    use futures_util::FutureExt as _;
+    use quorate::rules::sidecar::Hello;
+
+    /// Opens a control stream with these addresses. Returns a function that sends a heartbeat, and waits for its report.
+    async fn connect(node: &Arc<Node>, addresses: &[(&str, &str)]) -> impl AsyncFnMut(bool) + use<> {
+        let (sender, mut queue) = mpsc::unbounded_channel();
+        let send = move |message| sender.send(Bytes::from(serde_json::to_vec(&message).unwrap())).unwrap();
+        send(ToSidecar::Hello(Hello {
+            cluster: "c".parse().unwrap(),
+            virtual_storage: "v".parse().unwrap(),
+            storage: "g1".parse().unwrap(),
+            addresses: addresses.iter().map(|(name, at)| (name.parse().unwrap(), (*at).to_owned())).collect(),
+        }));
+        let service = tower::service_fn(|request| accept(Arc::clone(node), request).map(Ok::<_, Infallible>));
+        let request = tonic::Request::new(stream::poll_fn(move |context| queue.poll_recv(context)));
+        let method = http::uri::PathAndQuery::from_static(ToSidecar::METHOD);
+        let mut reports = tonic::client::Grpc::new(service).streaming(request, method, BytesCodec).await.unwrap();
+        async move |is_deciding| {
+            send(ToSidecar::Heartbeat { is_deciding });
+            reports.get_mut().message().await.unwrap().unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_supervisor_with_an_outdated_list_of_nodes_cuts_no_sidecar_off() {
+        let directory = tempfile::tempdir().unwrap();
+        let service = tower::service_fn(async |_| Ok::<_, Infallible>(http::Response::new(Body::empty())));
+        let sidecar =
+            Sidecar::open(Settings::new("g1".parse().unwrap(), directory.path().into()), service, None).unwrap();
+        let address = |name: &str| sidecar.node.membership.peer(&name.parse().unwrap()).unwrap().0.to_string();
+        let mut current = connect(&sidecar.node, &[("g2", "tcp://new:1"), ("g3", "tcp://added:1")]).await;
+        current(true).await;
+        let mut outdated = connect(&sidecar.node, &[("g2", "tcp://old:1")]).await;
+        outdated(false).await;
+        assert_eq!(address("g3"), "tcp://added:1");
+        current(true).await;
+        outdated(false).await;
+        assert_eq!(address("g2"), "tcp://new:1");
     }
 }

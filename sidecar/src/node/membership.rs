@@ -28,7 +28,7 @@ pub(super) struct Membership {
     epochs: Arc<EpochLog>,
     /// The file with the name of the virtual storage. Two would share the service's paths.
     virtual_storage: Mutex<PathBuf>,
-    /// The last one that was accepted.
+    /// The first one that was accepted, with the latest address of each node that any has named.
     hello: watch::Sender<Option<Hello>>,
     health: Arc<Health>,
 }
@@ -82,14 +82,20 @@ impl Membership {
     }
 
     /// The node is down while no supervisor takes it for what it is.
-    pub(super) async fn join(&self, hello: Hello) -> Result<(), String> {
+    pub(super) async fn join(&self, hello: &Hello) -> Result<(), String> {
         let file = self.virtual_storage.lock().await;
-        let checked = self.check(&hello, &file).await;
+        let checked = self.check(hello, &file).await;
         if checked.is_ok() {
-            self.hello.send_replace(Some(hello));
+            self.learn(hello);
         }
         self.health.set(Cause::Membership, checked.clone().err().filter(|_| self.hello.borrow().is_none()));
         checked
+    }
+
+    /// Takes the addresses of a supervisor that was accepted. Others stay: it may not have heard yet that a node was added.
+    pub(super) fn learn(&self, hello: &Hello) {
+        self.hello
+            .send_modify(|known| known.get_or_insert_with(|| hello.clone()).addresses.extend(hello.addresses.clone()));
     }
 
     async fn check(&self, hello: &Hello, file: &Path) -> Result<(), String> {
@@ -118,7 +124,7 @@ impl Membership {
     /// Another sidecar's address, and its full name.
     pub(super) fn peer(&self, storage: &Storage) -> Result<(NodeAddress, String), String> {
         self.joined(|hello| {
-            let address = hello.addresses.get(storage).ok_or("a supervisor's configuration lacks the node")?;
+            let address = hello.addresses.get(storage).ok_or("no supervisor has named the node's address")?;
             Ok((NodeAddress::new(address.clone()).map_err(|error| error.to_string())?, full_name(hello, storage)))
         })
     }
