@@ -208,6 +208,9 @@ fn claim(
         if capacity.is_exhausted(queued.is_urgent()) {
             break;
         }
+        if !capacity.can_receive(target, queued.is_urgent()) {
+            continue;
+        }
         let row = match admitted::<()>(connection, op, queued.repository, &Precondition::Nothing) {
             Ok(row) => row.ok().filter(|row| row.needs_data(&target.storage)),
             // A foreign writer's invalid name must not keep the others from being repaired.
