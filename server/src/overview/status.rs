@@ -93,7 +93,9 @@ pub(super) fn problem(level: Level, text: String, command: impl Into<Option<Stri
 
 fn of_the_supervisor(facts: &Facts) -> Vec<Problem> {
     let stale = facts.stale.as_ref().map(|why| {
-        let text = format!("The database is stale: {why}. Restore the right backup, or start a new era.");
+        let text = format!(
+            "The database is stale: {why}. Restore the right backup, or start a new era with `quorate repair`."
+        );
         problem(Level::Critical, text, None)
     });
     let database = facts.database_error.as_ref().map(|error| {
