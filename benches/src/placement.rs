@@ -124,7 +124,7 @@ pub async fn rebuild(order: Order) -> Result<Rebuilt> {
     let one = supervisor(&arbiter, &ground, &transport).await?;
     one.placement_settings_update(|of| (of.rebuild, of.rebuild_delay) = (false, Duration::from_secs(1))).await?;
     one.add_node(&node(3)?, "tcp://g4:1", None).await?;
-    one.start_replication(Arc::new(transfer), ReplicationOptions::default()).await?;
+    let progress = one.start_replication(Arc::new(transfer), ReplicationOptions::default()).await?.progress();
     one.start_mover()?;
     transport.node("tcp://g3:1").answers(Evidence::Hard(Hard::Refused));
     let (mut consensus, dead) = (one.consensus(), node(2)?);
@@ -138,8 +138,9 @@ pub async fn rebuild(order: Order) -> Result<Rebuilt> {
         one.placement_settings_update(|of| of.rebuild = true).await?;
         let store = ground.store();
         let store = store.placement_store().ok_or("no placement")?;
-        // The last step of a move leaves a deletion, which waits for the dead node.
-        while store.placement().await?.deletions.values().sum::<u64>() < u64::try_from(count)? {
+        // The last step of a move leaves a deletion, which waits for the dead node. Counting them all along would add load.
+        let all = u64::try_from(count)?;
+        while progress.borrow().copied < all || store.placement().await?.deletions.values().sum::<u64>() < all {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
