@@ -5,6 +5,7 @@ mod beside_a_praefect;
 mod bulk_failover;
 mod clock;
 mod connecting;
+mod copy_groups;
 mod drills;
 #[cfg(feature = "grpc")]
 mod eras;

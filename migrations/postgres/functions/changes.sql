@@ -6,20 +6,27 @@ COMMENT ON FUNCTION quorate_scoped IS
 -- Inside a write of a supervisor the notification is collected instead, and the supervisor sends it after the commit: NOTIFY takes a
 -- lock of the whole server, which a transaction holds until its commit is on disk. Listeners also read the lines of the feed at each
 -- of their checks, so nothing is lost if the supervisor dies in between.
-CREATE OR REPLACE FUNCTION quorate_announce(what text, about text) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
+CREATE OR REPLACE FUNCTION quorate_announce_keys(what text, keys text[]) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
     collected text := nullif(current_setting('quorate.notifications', true), '');
-    line bigint;
+    added text;
 BEGIN
-    INSERT INTO changes (kind, key, notified_after_commit) VALUES (what, about, collected IS NOT NULL) RETURNING id INTO line;
     IF collected IS NULL THEN
-        PERFORM pg_notify(quorate_scoped(what), about);
-    ELSE
+        INSERT INTO changes (kind, key, notified_after_commit) SELECT what, unnest(keys), false;
+        PERFORM pg_notify(quorate_scoped(what), unnest(keys));
+    ELSIF keys <> '{}' THEN
+        WITH lines AS (INSERT INTO changes (kind, key, notified_after_commit) SELECT what, unnest(keys), true RETURNING id, key)
+        SELECT string_agg(json_build_array(what, (CASE WHEN what = 'votes' THEN '{}' ELSE key::jsonb END
+                                                  || jsonb_build_object('change', id))::text)::text, ',') INTO added FROM lines;
         -- Appended as text: parsing the list for each entry would take quadratic time.
         collected := set_config('quorate.notifications', CASE WHEN collected = '[]' THEN '[' ELSE left(collected, -1) || ',' END
-            || json_build_array(what, (CASE WHEN what = 'votes' THEN '{}' ELSE about::jsonb END
-                                       || jsonb_build_object('change', line))::text) || ']', true);
+            || added || ']', true);
     END IF;
+END $$;
+COMMENT ON FUNCTION quorate_announce_keys IS 'Adds changes to the feed and notifies listeners.';
+
+CREATE OR REPLACE FUNCTION quorate_announce(what text, about text) RETURNS void LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    PERFORM quorate_announce_keys(what, ARRAY[about]);
 END $$;
 COMMENT ON FUNCTION quorate_announce IS 'Adds a change to the feed and notifies listeners.';
 
@@ -53,12 +60,12 @@ CREATE OR REPLACE FUNCTION quorate_announce_each(what text, moved jsonb) RETURNS
         PERFORM quorate_announce(what, quorate_key(moved -> 0 ->> 0, moved -> 0 ->> 1, (moved -> 0 ->> 2)::bigint));
         RETURN;
     END IF;
-    PERFORM quorate_announce(what, key) FROM (
+    PERFORM quorate_announce_keys(what, ARRAY(
         SELECT DISTINCT CASE WHEN many THEN json_build_object('virtual_storage', vs)::text
             ELSE quorate_key(vs, path, id) END AS key
         FROM (SELECT m ->> 0 AS vs, m ->> 1 AS path, (m ->> 2)::bigint AS id,
                      count(*) OVER (PARTITION BY m ->> 0) > 64 AS many
-              FROM jsonb_array_elements(moved) AS m) each_one) keys;
+              FROM jsonb_array_elements(moved) AS m) each_one));
 END $$;
 COMMENT ON FUNCTION quorate_announce_each IS 'Announces each repository, or the whole virtual storage if there are more than 64.';
 

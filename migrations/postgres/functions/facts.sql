@@ -43,6 +43,23 @@ END $$;
 COMMENT ON FUNCTION quorate_raise_facts IS
     'Raises the facts versions of these repositories, or adds them to `pending_facts` if they are locked.';
 
+CREATE OR REPLACE FUNCTION quorate_replicas_changed(ids bigint[]) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+    moved jsonb;
+BEGIN
+    WITH raised AS (
+        UPDATE repositories SET facts_version = facts_version + 1 WHERE repository_id = ANY (ids)
+        RETURNING virtual_storage, relative_path, repository_id
+    ) SELECT jsonb_agg(jsonb_build_array(virtual_storage, relative_path, repository_id)) INTO moved FROM raised;
+    PERFORM set_config('quorate.quiet', 'off', true);
+    IF moved IS NOT NULL THEN
+        PERFORM quorate_raise_pending(ids), quorate_announce_unfit(ids), quorate_repositories_changed(ids),
+            quorate_announce_each('replicas', moved);
+    END IF;
+END $$;
+COMMENT ON FUNCTION quorate_replicas_changed IS
+    'Ends `quorate.quiet`, and does the work of the triggers once for these repositories, which the caller has locked.';
+
 -- A Praefect raises the generations of replicas and of their repository in one statement. That changes neither who is up to date nor
 -- whether the primary can stay, so this trigger leaves it to the one on the repository.
 CREATE OR REPLACE FUNCTION quorate_replicas_moved() RETURNS trigger LANGUAGE plpgsql AS $$

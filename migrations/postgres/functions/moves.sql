@@ -20,12 +20,18 @@ CREATE OR REPLACE FUNCTION quorate_placement_change(node json, changed json) RET
 END $$;
 COMMENT ON FUNCTION quorate_placement_change IS 'Stores a node, or settings of placement.';
 
-CREATE OR REPLACE FUNCTION quorate_up_to_date(held repositories) RETURNS text[] LANGUAGE plpgsql VOLATILE AS $$
-DECLARE
-    marked text[] := quorate_marked(held.repository_id);
-BEGIN
-    RETURN ARRAY(SELECT storage::text FROM storage_repositories
-                 WHERE repository_id = held.repository_id AND generation = held.generation AND storage <> ALL (marked));
+-- A stable SQL function in FROM is inlined. A call of PL/pgSQL for each move takes several times as long as its index lookups.
+CREATE OR REPLACE FUNCTION quorate_replica_sets(repository bigint, latest bigint)
+RETURNS TABLE (assigned text[], up_to_date text[]) LANGUAGE sql STABLE AS $$
+    SELECT ARRAY(SELECT storage::text FROM repository_assignments WHERE repository_id = repository),
+        ARRAY(SELECT storage::text FROM storage_repositories WHERE repository_id = repository AND generation = latest
+              AND storage <> ALL (ARRAY(SELECT storage FROM quorate_marks(repository))))
+    OFFSET 0
+$$;
+COMMENT ON FUNCTION quorate_replica_sets IS 'The assigned storages of a repository, and those that `quorate_up_to_date` returns.';
+
+CREATE OR REPLACE FUNCTION quorate_up_to_date(held repositories) RETURNS text[] LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    RETURN (SELECT up_to_date FROM quorate_replica_sets(held.repository_id, held.generation));
 END $$;
 COMMENT ON FUNCTION quorate_up_to_date IS 'The storages whose replica has all writes, and is not marked for deletion.';
 
@@ -61,15 +67,15 @@ END $$;
 COMMENT ON FUNCTION quorate_moves_cancel IS 'Deletes waiting moves, and has started ones rolled back.';
 
 CREATE OR REPLACE FUNCTION quorate_moves_next(targets json, started bigint, waiting bigint) RETURNS json
-LANGUAGE sql VOLATILE SET enable_seqscan = off SET jit = off AS $$
-    SELECT coalesce(json_agg(json_build_array(
+LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$ BEGIN
+    RETURN (SELECT coalesce(json_agg(json_build_array(
         m.id, m.virtual_storage, json_build_object('repository', m.repository_id, 'from', m.source, 'to', m.target,
             'reason', m.reason, 'bytes', m.bytes, 'copies', m.copies),
         m.stage, m.cancelled, quorate_age(m.since),
         EXISTS (SELECT FROM deletions d WHERE d.repository_id = m.repository_id AND d.storage = m.target OFFSET 0),
-        (SELECT json_build_array(r.relative_path, r.generation, r."primary", r.primary_epoch, quorate_up_to_date(r),
-                    ARRAY(SELECT storage FROM repository_assignments a WHERE a.repository_id = r.repository_id))
-         FROM repositories r WHERE r.repository_id = m.repository_id)
+        (SELECT json_build_array(r.relative_path, r.generation, r."primary", r.primary_epoch, up_to_date, assigned)
+         FROM repositories r, quorate_replica_sets(r.repository_id, r.generation) WHERE r.repository_id = m.repository_id)
     ) ORDER BY m.stage = 'waiting', m.rank, m.id), '[]')
     FROM ((SELECT * FROM moves WHERE stage <> 'waiting' ORDER BY rank, id LIMIT started)
           UNION ALL
@@ -79,8 +85,8 @@ LANGUAGE sql VOLATILE SET enable_seqscan = off SET jit = off AS $$
              AND (targets IS NULL OR NOT EXISTS (
                  SELECT FROM moves o WHERE o.repository_id = w.repository_id
                  AND (o.stage <> 'waiting' OR (o.rank, o.id) < (w.rank, w.id)) OFFSET 0))
-           ORDER BY rank, id LIMIT waiting)) AS m;
-$$;
+           ORDER BY rank, id LIMIT waiting)) AS m);
+END $$;
 COMMENT ON FUNCTION quorate_moves_next IS 'The started moves, and the waiting ones that are next, each with its repository.';
 
 CREATE OR REPLACE FUNCTION quorate_step_is_allowed(one moves, change text, seen_epoch bigint) RETURNS boolean
@@ -129,9 +135,9 @@ CREATE OR REPLACE FUNCTION quorate_moves_start(chosen moves[], hosts json) RETUR
     WHERE host IS NOT NULL;
     -- A scan would find them half a second later.
     INSERT INTO replications (repository_id, virtual_storage, target, copies)
-    SELECT repository_id, r.virtual_storage, m.target, cardinality(current)
-    FROM unnest(chosen) m JOIN repositories r USING (repository_id), quorate_up_to_date(r) AS current
-    WHERE current <> '{}' AND m.target <> ALL (current) ON CONFLICT DO NOTHING;
+    SELECT repository_id, r.virtual_storage, m.target, cardinality(up_to_date)
+    FROM unnest(chosen) m JOIN repositories r USING (repository_id), quorate_replica_sets(r.repository_id, r.generation)
+    WHERE up_to_date <> '{}' AND m.target <> ALL (up_to_date) ON CONFLICT DO NOTHING;
     UPDATE moves SET stage = 'copying', since = clock_timestamp() WHERE id = ANY (ARRAY(SELECT id FROM unnest(chosen)));
 END $$;
 COMMENT ON FUNCTION quorate_moves_start IS 'Assigns the targets. A repository without assignments first gets the `hosts` of its move.';
@@ -191,14 +197,7 @@ BEGIN
         END CASE;
         made := made || ARRAY(SELECT repository_id FROM unnest(kind.chosen));
     END LOOP;
-    PERFORM set_config('quorate.quiet', 'off', true), set_config('quorate.moving', 'off', true);
-    IF made <> '{}' THEN
-        PERFORM quorate_raise_facts(made);
-        PERFORM quorate_repositories_changed(made);
-        PERFORM quorate_announce_each('replicas', (
-            SELECT jsonb_agg(jsonb_build_array(virtual_storage, relative_path, repository_id))
-            FROM repositories WHERE repository_id = ANY (made)));
-    END IF;
+    PERFORM set_config('quorate.moving', 'off', true), quorate_replicas_changed(made);
     RETURN json_build_object('outcome', 'done', 'copies', cardinality(made));
 END $$;
 COMMENT ON FUNCTION quorate_moves_advance IS 'Makes steps of moves, one for each repository at most. `copies` in the result counts those that were allowed.';

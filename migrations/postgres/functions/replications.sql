@@ -15,10 +15,15 @@ COMMENT ON FUNCTION quorate_replications_deleted IS 'Trigger: removes deleted re
 CREATE OR REPLACE TRIGGER quorate_replications_deleted AFTER DELETE ON repositories
     REFERENCING OLD TABLE AS old_rows FOR EACH STATEMENT EXECUTE FUNCTION quorate_replications_deleted();
 
+CREATE OR REPLACE FUNCTION quorate_marks(repository bigint) RETURNS TABLE (storage text) LANGUAGE sql STABLE AS $$
+    SELECT job ->> 'target_node_storage' FROM replication_queue
+    WHERE state NOT IN ('completed', 'dead', 'cancelled') AND job ->> 'change' = 'delete_replica'
+      AND (job ->> 'repository_id')::bigint = repository AND job ->> 'target_node_storage' IS NOT NULL
+$$;
+COMMENT ON FUNCTION quorate_marks IS '`quorate_marked` as rows, which the planner inlines.';
+
 CREATE OR REPLACE FUNCTION quorate_marked(repository bigint) RETURNS text[] LANGUAGE plpgsql VOLATILE AS $$ BEGIN
-    RETURN ARRAY(SELECT job ->> 'target_node_storage' FROM replication_queue
-                 WHERE state NOT IN ('completed', 'dead', 'cancelled') AND job ->> 'change' = 'delete_replica'
-                   AND (job ->> 'repository_id')::bigint = repository AND job ->> 'target_node_storage' IS NOT NULL);
+    RETURN ARRAY(SELECT storage FROM quorate_marks(repository));
 END $$;
 COMMENT ON FUNCTION quorate_marked IS 'The storages whose replica of this repository is marked for deletion.';
 
@@ -53,10 +58,7 @@ BEGIN
     CROSS JOIN LATERAL (
         SELECT ARRAY(SELECT storage FROM repository_assignments
                      WHERE repository_id = r.repository_id AND storage = ANY (hosts)) AS assigned,
-            ARRAY(SELECT job ->> 'target_node_storage' FROM replication_queue
-                  WHERE state NOT IN ('completed', 'dead', 'cancelled') AND job ->> 'change' = 'delete_replica'
-                    AND (job ->> 'repository_id')::bigint = r.repository_id
-                    AND job ->> 'target_node_storage' IS NOT NULL) AS marked
+            ARRAY(SELECT storage FROM quorate_marks(r.repository_id)) AS marked
         OFFSET 0) of_it
     CROSS JOIN LATERAL (SELECT array_agg(storage::text) AS up_to_date, count(*) FILTER (WHERE storage <> ALL (marked)) AS copies
                         FROM storage_repositories WHERE repository_id = r.repository_id AND generation >= r.generation) replicas
@@ -155,13 +157,13 @@ BEGIN
                  ORDER BY set_at LIMIT 1000 FOR UPDATE SKIP LOCKED));
     FOR one IN
         SELECT q.* FROM json_to_recordset(nodes) AS n (virtual_storage text, storage text)
+        CROSS JOIN LATERAL (SELECT count(*) AS receiving FROM replications c WHERE c.supervisor IS NOT NULL
+                            AND c.virtual_storage = n.virtual_storage AND c.target = n.storage) counted
         CROSS JOIN LATERAL (
             SELECT * FROM replications f
-            WHERE f.free_at IS NULL AND f.virtual_storage = n.virtual_storage AND f.target = n.storage
+            WHERE f.free_at IS NULL AND f.virtual_storage = n.virtual_storage AND f.target = n.storage AND receiving < per_urgent
             ORDER BY f.copies, f.id DESC LIMIT depth) q
-        WHERE (SELECT count(*) FROM replications c WHERE c.supervisor IS NOT NULL
-               AND c.virtual_storage = n.virtual_storage AND c.target = n.storage)
-              < CASE WHEN q.copies = 0 THEN per_urgent ELSE per_node END
+        WHERE receiving < CASE WHEN q.copies = 0 THEN per_urgent ELSE per_node END
         ORDER BY q.copies, q.id DESC
     LOOP
         EXIT WHEN cardinality(claimed) >= CASE WHEN one.copies = 0 THEN least(size + reserve, 100) ELSE size END;
@@ -299,16 +301,12 @@ BEGIN
     END IF;
     IF counts AND copied IS NOT NULL THEN
         IF quorate_copy_raises(held, queued.target, copied) THEN
-            -- The triggers would take half of the time to find out what is known here: one repository, which is locked.
             PERFORM set_config('quorate.quiet', 'on', true);
             INSERT INTO storage_repositories (virtual_storage, relative_path, storage, generation, repository_id)
             VALUES (held.virtual_storage, held.relative_path, queued.target, copied, held.repository_id)
             ON CONFLICT (repository_id, storage) DO UPDATE
                 SET generation = excluded.generation, relative_path = excluded.relative_path;
-            UPDATE repositories SET facts_version = facts_version + 1 WHERE repository_id = held.repository_id;
-            PERFORM set_config('quorate.quiet', 'off', true), quorate_raise_pending(ARRAY[held.repository_id]),
-                quorate_announce_unfit(ARRAY[held.repository_id]), quorate_repositories_changed(ARRAY[held.repository_id]),
-                quorate_announce('replicas', quorate_key(held.virtual_storage, held.relative_path, held.repository_id));
+            PERFORM quorate_replicas_changed(ARRAY[held.repository_id]);
             IF coalesce(held.generation, -1) < copied THEN
                 UPDATE repositories SET generation = copied WHERE repository_id = held.repository_id;
             END IF;
@@ -342,3 +340,45 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION quorate_replication_end IS
     'Ends a claim. `copied` is the generation that was copied, `failure` the error; without both the claim is released.';
+
+-- One repository must not hold up the group. So locked claims and repositories are skipped, and if a foreign writer has a replica's
+-- row locked or in the way, all copies are left to be recorded one by one.
+CREATE OR REPLACE FUNCTION quorate_replications_copied(ended json) RETURNS json LANGUAGE plpgsql VOLATILE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET lock_timeout = '20ms' AS $$
+DECLARE
+    positions bigint[];
+    claims bigint[];
+    ids bigint[];
+BEGIN
+    IF NOT quorate_era_holds() THEN
+        RETURN '{"positions": []}';
+    END IF;
+    PERFORM set_config('quorate.quiet', 'on', true);
+    WITH complete AS (
+        SELECT DISTINCT ON (e.claim) e.ordinality, e.claim, q.target, r.*
+        FROM ROWS FROM (json_to_recordset(ended) AS (claim bigint, supervisor text, incarnation bigint, epoch bigint, "primary" text,
+                                                     generation bigint)) WITH ORDINALITY e,
+        LATERAL (SELECT repository_id, target FROM replications
+                 WHERE id = e.claim AND (supervisor = e.supervisor AND incarnation = e.incarnation) IS TRUE
+                   AND (free_at > clock_timestamp()) IS TRUE AND job IS NULL FOR UPDATE SKIP LOCKED) q,
+        LATERAL (SELECT repository_id, virtual_storage, relative_path, generation FROM repositories
+                 WHERE repository_id = q.repository_id AND primary_epoch = e.epoch AND "primary" = e."primary"
+                   AND generation = e.generation FOR NO KEY UPDATE SKIP LOCKED) r
+    ), raised AS (
+        INSERT INTO storage_repositories AS s (virtual_storage, relative_path, storage, generation, repository_id)
+        SELECT virtual_storage, relative_path, target, generation, repository_id FROM complete
+        ON CONFLICT (repository_id, storage) DO UPDATE SET generation = excluded.generation, relative_path = excluded.relative_path
+            WHERE s.generation < excluded.generation
+    ) SELECT coalesce(array_agg(ordinality), '{}'), array_agg(claim), array_agg(DISTINCT repository_id)
+    INTO positions, claims, ids FROM complete;
+    PERFORM quorate_replicas_changed(ids);
+    DELETE FROM replications WHERE id = ANY (claims);
+    UPDATE replications q SET copies = (
+        SELECT cardinality(quorate_up_to_date(r)) FROM repositories r WHERE r.repository_id = q.repository_id)
+    WHERE id = ANY (ARRAY(SELECT id FROM replications WHERE repository_id = ANY (ids) FOR UPDATE SKIP LOCKED));
+    RETURN json_build_object('positions', positions);
+EXCEPTION WHEN lock_not_available OR integrity_constraint_violation THEN
+    RETURN '{"positions": []}';
+END $$;
+COMMENT ON FUNCTION quorate_replications_copied IS
+    'Records the copies that have all writes, and returns their positions. The others are left to `quorate_replication_end`.';

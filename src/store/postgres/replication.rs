@@ -119,6 +119,7 @@ impl ReplicationStore for PostgresStore {
                 .bigint(i64::from(claim.per_node))
                 .bigint(millis(claim.lease))
                 .bigint(i64::from(reserve));
+            let _turn = self.background.turn().await;
             let claimed: Vec<serde_json::Value> = self.document(op, call).await?;
             // A foreign writer's invalid path must not keep the others from being repaired. Its claim ends by itself.
             let readable = claimed.into_iter().filter_map(|one| serde_json::from_value::<ClaimedDoc>(one).ok());
@@ -187,6 +188,9 @@ impl ReplicationStore for PostgresStore {
             .optional_text(failure)
             .bigint(millis(pause));
         Box::pin(async move {
+            if copied.is_some() && self.record_in_group(voter, claimed).await? {
+                return Ok(true);
+            }
             let Ended { counts } = self.written(StoreOp::ReplicationEnd, call).await?;
             Ok(counts)
         })
