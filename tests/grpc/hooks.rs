@@ -218,7 +218,7 @@ async fn a_failed_probe_is_logged_under_the_correlation_id_that_the_node_saw() {
     let (address, seen, reporter) = listening().await;
     reporter.set_service_status("", ServingStatus::NotServing).await;
     let log = Log::default();
-    let _guard = tracing::subscriber::set_default(log.clone());
+    let _guard = crate::subscriber::set_default(log.clone());
     let link = transport().open(&NodeAddress::new(format!("tcp://{address}")).unwrap(), None).unwrap();
     for via in [Via::Kept, Via::Fresh] {
         assert_eq!(link.probe.check(via, TIMEOUT).await, Evidence::Hard(Hard::NotServing));
@@ -240,10 +240,20 @@ async fn a_failed_probe_is_logged_under_the_correlation_id_that_the_node_saw() {
 async fn probes_of_a_serving_node_log_nothing() {
     let (address, _, _reporter) = listening().await;
     let log = Log::default();
-    let _guard = tracing::subscriber::set_default(log.clone());
+    let _guard = crate::subscriber::set_default(log.clone());
     let link = transport().open(&NodeAddress::new(format!("tcp://{address}")).unwrap(), None).unwrap();
     wait::until_async("it serves", TIMEOUT, async || link.probe.check(Via::Kept, TIMEOUT).await == Evidence::Serving)
         .await;
     let lines = log.1.lock().unwrap().clone();
     assert!(lines.iter().all(|line| line.starts_with("enter")), "{lines:?}");
+}
+
+#[test]
+fn a_test_sees_a_log_line_that_another_thread_has_reached_first() {
+    let log = Log::default();
+    let _guard = crate::subscriber::set_default(log.clone());
+    let line = || tracing::info!(target: "quorate", "reached");
+    std::thread::spawn(line).join().unwrap();
+    line();
+    assert_eq!(*log.1.lock().unwrap(), ["message=reached "]);
 }

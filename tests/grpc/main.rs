@@ -23,6 +23,8 @@ mod relay;
 mod restored;
 mod round_robin;
 mod storage_node;
+#[path = "../support/subscriber.rs"]
+mod subscriber;
 mod tls;
 mod traffic;
 #[cfg(feature = "sqlite")]

@@ -45,7 +45,7 @@ impl LogLines {
     /// Records until the guard is dropped.
     pub(crate) fn listen() -> (LogLines, DefaultGuard) {
         let logged = LogLines::default();
-        let guard = tracing::subscriber::set_default(logged.clone());
+        let guard = crate::subscriber::set_default(logged.clone());
         (logged, guard)
     }
     pub(crate) fn forget(&self) {

@@ -5,6 +5,8 @@ mod log_lines;
 mod metrics;
 mod page;
 mod recording;
+#[path = "../support/subscriber.rs"]
+mod subscriber;
 mod suspicion;
 #[allow(dead_code, reason = "what the actors' tests need beside")]
 #[path = "../actors/world.rs"]
