@@ -1,4 +1,4 @@
-//! The group commit of copies, and the turns of copies and moves.
+//! Claims of copies, and their group commit.
 
 use super::*;
 use futures_util::future::join_all;
@@ -109,7 +109,7 @@ async fn a_copy_that_cannot_be_recorded_fails_alone() {
 }
 
 #[tokio::test]
-async fn a_copy_is_recorded_while_a_blocked_move_has_the_turn() {
+async fn a_copy_is_recorded_while_a_move_waits_for_a_lock() {
     let (fixture, [copy]) = claimed().await;
     let (holder, observer) = (raw(&fixture.url).await, raw(&fixture.url).await);
     holder.batch_execute("BEGIN; SELECT quorate_moves_lock()").await.unwrap();
@@ -121,7 +121,6 @@ async fn a_copy_is_recorded_while_a_blocked_move_has_the_turn() {
     assert_eq!(advanced.unwrap(), Outcome::Done(0));
 }
 
-/// The claims of one store take turns, so only those of several race.
 #[tokio::test]
 async fn racing_stores_claim_no_replica_twice_and_keep_the_limit_of_a_node() {
     let fixture = Fixture::new().await;
@@ -133,4 +132,17 @@ async fn racing_stores_claim_no_replica_twice_and_keep_the_limit_of_a_node() {
     let claimed = join_all(stores.iter().map(|store| store.replications_claim(&wanted))).await;
     let ids: Vec<_> = claimed.into_iter().flat_map(Result::unwrap).map(|copy| copy.id).collect();
     assert_eq!((ids.len(), BTreeSet::from_iter(&ids).len()), (5, 5));
+}
+
+#[tokio::test]
+async fn a_node_at_its_limit_hides_no_replica_of_another_node() {
+    let fixture = Fixture::new().await;
+    queue(&fixture, 4).await;
+    let last = "UPDATE replications SET target = 'g4' WHERE id = (SELECT min(id) FROM replications)";
+    raw(&fixture.url).await.batch_execute(last).await.unwrap();
+    let mut wanted = claim(&fixture, 8, 1);
+    wanted.nodes.insert(node("g4"));
+    let claimed = fixture.store.replications_claim(&wanted).await.unwrap();
+    let ends: Vec<_> = claimed.iter().map(|copy| (copy.source.as_str(), copy.target.as_str())).collect();
+    assert_eq!(ends, [("g1", "g2"), ("g3", "g4")]);
 }

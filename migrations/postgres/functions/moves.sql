@@ -89,38 +89,29 @@ SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bit
 END $$;
 COMMENT ON FUNCTION quorate_moves_next IS 'The started moves, and the waiting ones that are next, each with its repository.';
 
-CREATE OR REPLACE FUNCTION quorate_step_is_allowed(one moves, change text, seen_epoch bigint) RETURNS boolean
-LANGUAGE plpgsql VOLATILE AS $$
-DECLARE
-    held repositories%ROWTYPE;
-    assigned text[];
-    current text[];
-    others text[];
-BEGIN
-    IF change = 'end' THEN
-        RETURN true;
-    END IF;
-    SELECT * INTO held FROM repositories WHERE repository_id = one.repository_id;
-    IF (held.primary_epoch = seen_epoch) IS NOT TRUE THEN
-        RETURN false;
-    END IF;
-    assigned := ARRAY(SELECT storage FROM repository_assignments WHERE repository_id = one.repository_id);
-    IF change = 'start' AND one.stage = 'waiting' THEN
-        RETURN (one.target = ANY (assigned || quorate_marked(one.repository_id))) IS NOT TRUE
-            AND NOT EXISTS (SELECT FROM deletions WHERE repository_id = one.repository_id AND storage = one.target)
-            AND NOT EXISTS (SELECT FROM moves WHERE repository_id = one.repository_id AND stage <> 'waiting');
-    ELSIF change = 'roll_back' AND one.stage = 'copying' THEN
-        RETURN one.target IS NOT NULL;
-    ELSIF change = 'unassign' AND one.stage = 'copying' AND one.source <> held."primary" THEN
-        current := quorate_up_to_date(held);
-        others := ARRAY(SELECT unnest(assigned) INTERSECT SELECT unnest(array_remove(current, one.source)));
-        RETURN cardinality(array_remove(assigned, one.source)) >= one.copies AND (one.target IS NULL OR one.target = ANY (others))
-            AND cardinality(others) >= (CASE WHEN one.target IS NULL AND one.source = ANY (current) THEN one.copies ELSE 1 END);
-    END IF;
-    RETURN (change = 'forget' AND one.stage = 'unassigned' AND assigned <> '{}'
-            AND one.source <> ALL (assigned || quorate_up_to_date(held) || held."primary"::text)) IS TRUE;
+CREATE OR REPLACE FUNCTION quorate_moves_allowed(wanted moves[], change text) RETURNS moves[] LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    CASE change
+        WHEN 'start' THEN RETURN ARRAY(
+            SELECT m FROM unnest(wanted) m WHERE m.stage = 'waiting'
+              AND NOT EXISTS (SELECT FROM repository_assignments WHERE repository_id = m.repository_id AND storage = m.target OFFSET 0)
+              AND NOT EXISTS (SELECT FROM quorate_marks(m.repository_id) WHERE storage = m.target OFFSET 0)
+              AND NOT EXISTS (SELECT FROM deletions WHERE repository_id = m.repository_id AND storage = m.target OFFSET 0)
+              AND NOT EXISTS (SELECT FROM moves WHERE repository_id = m.repository_id AND stage <> 'waiting' OFFSET 0));
+        WHEN 'unassign' THEN RETURN ARRAY(
+            SELECT m FROM unnest(wanted) m JOIN repositories r USING (repository_id), quorate_replica_sets(r.repository_id, r.generation),
+            LATERAL (SELECT ARRAY(SELECT host FROM unnest(assigned) host WHERE host = ANY (up_to_date) AND host <> m.source) AS others
+                     OFFSET 0) remaining
+            WHERE m.stage = 'copying' AND m.source <> r."primary" AND cardinality(array_remove(assigned, m.source)) >= m.copies
+              AND (m.target IS NULL OR m.target = ANY (others))
+              AND cardinality(others) >= (CASE WHEN m.target IS NULL AND m.source = ANY (up_to_date) THEN m.copies ELSE 1 END));
+        WHEN 'forget' THEN RETURN ARRAY(
+            SELECT m FROM unnest(wanted) m JOIN repositories r USING (repository_id), quorate_replica_sets(r.repository_id, r.generation)
+            WHERE m.stage = 'unassigned' AND assigned <> '{}' AND m.source <> ALL (assigned || up_to_date || r."primary"::text));
+        WHEN 'roll_back' THEN RETURN ARRAY(SELECT m FROM unnest(wanted) m WHERE m.stage = 'copying' AND m.target IS NOT NULL);
+        WHEN 'end' THEN RETURN wanted;
+    END CASE;
 END $$;
-COMMENT ON FUNCTION quorate_step_is_allowed IS 'Whether the locked repository allows this step of a move.';
+COMMENT ON FUNCTION quorate_moves_allowed IS 'The moves whose locked repositories allow this kind of step.';
 
 CREATE OR REPLACE FUNCTION quorate_moves_start(chosen moves[], hosts json) RETURNS void LANGUAGE plpgsql VOLATILE AS $$ BEGIN
     -- As an outdated member the target would be needed for writes.
@@ -154,7 +145,8 @@ COMMENT ON FUNCTION quorate_moves_unassign IS 'Ends the assignments of the sourc
 
 CREATE OR REPLACE FUNCTION quorate_moves_forget(chosen moves[], delays json) RETURNS void LANGUAGE plpgsql VOLATILE AS $$ BEGIN
     DELETE FROM storage_repositories s USING unnest(chosen) m WHERE s.repository_id = m.repository_id AND s.storage = m.source;
-    PERFORM quorate_end_marks(repository_id, source, 'completed') FROM unnest(chosen) WHERE source = ANY (quorate_marked(repository_id));
+    PERFORM quorate_end_marks(repository_id, source, 'completed') FROM unnest(chosen) m
+    WHERE EXISTS (SELECT FROM quorate_marks(m.repository_id) WHERE storage = m.source OFFSET 0);
     PERFORM quorate_deletion_add(r, m.source, NULL, (delays ->> m.id::text)::bigint)
     FROM unnest(chosen) m JOIN repositories r USING (repository_id);
     DELETE FROM moves WHERE id = ANY (ARRAY(SELECT id FROM unnest(chosen)));
@@ -182,9 +174,11 @@ BEGIN
             SELECT DISTINCT ON (s.repository) m AS one, s.*
             FROM json_to_recordset(steps) AS s (id bigint, repository bigint, epoch bigint, "do" text, hosts json, delay json, copies json),
             LATERAL (SELECT m FROM moves m WHERE m.id = s.id AND m.repository_id = s.repository OFFSET 0) found
-            WHERE quorate_step_is_allowed(m, s."do", s.epoch) ORDER BY s.repository, s.id) allowed
+            WHERE s."do" = 'end' OR s.epoch = (SELECT primary_epoch FROM repositories WHERE repository_id = s.repository)
+            ORDER BY s.repository, s.id) under_epoch
         GROUP BY "do"
     LOOP
+        kind.chosen := quorate_moves_allowed(kind.chosen, kind."do");
         CASE kind."do"
             WHEN 'start' THEN PERFORM quorate_moves_start(kind.chosen, kind.details);
             WHEN 'unassign' THEN PERFORM quorate_moves_unassign(kind.chosen);

@@ -5,3 +5,4 @@ DROP FUNCTION IF EXISTS quorate_generations_moved() CASCADE;
 DROP FUNCTION IF EXISTS quorate_synced_moved() CASCADE;
 DROP FUNCTION IF EXISTS quorate_announce_replicas(jsonb);
 DROP FUNCTION IF EXISTS quorate_move_advance;
+DROP FUNCTION IF EXISTS quorate_step_is_allowed;

@@ -135,6 +135,9 @@ DECLARE
     one replications%ROWTYPE;
     held repositories%ROWTYPE;
     marked text[];
+    -- The primary is first.
+    up_to_date text[];
+    usable text[] := ARRAY(SELECT n::text FROM json_to_recordset(nodes) AS n (virtual_storage text, storage text));
     sender text;
     taken bigint;
     stuck bigint[] := '{}';
@@ -173,27 +176,27 @@ BEGIN
         IF (SELECT count(*) FROM replications WHERE supervisor IS NOT NULL
             AND virtual_storage = one.virtual_storage AND target = one.target) >= most THEN
             busy := busy || receiver;
+            EXIT WHEN NOT EXISTS (
+                SELECT FROM json_to_recordset(nodes) AS n (virtual_storage text, storage text)
+                WHERE ROW(n.virtual_storage, n.storage, most)::text <> ALL (busy) AND EXISTS (
+                    SELECT FROM replications f
+                    WHERE f.free_at IS NULL AND f.virtual_storage = n.virtual_storage AND f.target = n.storage OFFSET 0));
             CONTINUE;
         END IF;
         SELECT * INTO held FROM repositories WHERE repository_id = one.repository_id;
-        marked := quorate_marked(one.repository_id);
-        IF held.generation IS NULL OR one.target = ANY (marked)
-           OR EXISTS (SELECT FROM storage_repositories
-                      WHERE repository_id = one.repository_id AND storage = one.target AND generation >= held.generation)
-           OR NOT EXISTS (SELECT FROM storage_repositories WHERE repository_id = one.repository_id
-                          AND generation >= held.generation AND storage <> ALL (marked)) THEN
+        SELECT ARRAY(SELECT storage FROM quorate_marks(one.repository_id)),
+            ARRAY(SELECT storage FROM storage_repositories WHERE repository_id = one.repository_id AND generation >= held.generation
+                  ORDER BY storage IS DISTINCT FROM held."primary", storage COLLATE "C") INTO marked, up_to_date;
+        IF one.target = ANY (marked || up_to_date) OR up_to_date <@ marked THEN
             DELETE FROM replications WHERE id = (
                 SELECT id FROM replications WHERE id = one.id AND free_at IS NULL FOR UPDATE SKIP LOCKED);
             CONTINUE;
         END IF;
         sender := (
-            SELECT s.storage FROM storage_repositories s
-            WHERE s.repository_id = one.repository_id AND s.generation >= held.generation AND s.storage <> ALL (marked)
-              AND (one.virtual_storage, s.storage::text) IN (
-                  SELECT virtual_storage, storage FROM json_to_recordset(nodes) AS n (virtual_storage text, storage text))
+            SELECT host FROM unnest(up_to_date) AS host
+            WHERE host <> ALL (marked) AND ROW(one.virtual_storage, host)::text = ANY (usable)
               AND (SELECT count(*) FROM replications c WHERE c.supervisor IS NOT NULL
-                   AND c.virtual_storage = one.virtual_storage AND c.source = s.storage) < most
-            ORDER BY s.storage IS DISTINCT FROM held."primary", s.storage COLLATE "C" LIMIT 1);
+                   AND c.virtual_storage = one.virtual_storage AND c.source = host) < most LIMIT 1);
         IF sender IS NULL THEN
             stuck := stuck || one.id;
             CONTINUE;

@@ -20,6 +20,8 @@ const BURST: Duration = Duration::from_millis(500);
 const REPOSITORIES_MAX: usize = 1_000;
 /// While more single repositories wait, as in a rebuild, each scan of one is followed by a pause of so many times its length.
 const BACKLOG: (usize, u32) = (100, 9);
+/// The same factor after a scan that has queued nothing. Moves queue their replicas themselves.
+const FUTILE: u32 = 29;
 /// Delay of a claim after a transfer while others run, so that short ones are replaced together.
 #[cfg(feature = "runtime")]
 const GATHER: Duration = Duration::from_millis(10);
@@ -179,8 +181,7 @@ impl ReplicationSchedule {
     /// Schedules a claim after a transfer, while so many others are `running`.
     #[cfg(feature = "runtime")]
     pub(crate) fn transfer_ended(&mut self, now: Timestamp, running: usize) {
-        let due = if running == 0 { now } else { now.after(GATHER) };
-        self.claim = Some(self.claim.map_or(due, |claim| claim.min(due)));
+        self.claim_by(if running == 0 { now } else { now.after(GATHER) });
         self.count_soon(now);
     }
 
@@ -189,6 +190,10 @@ impl ReplicationSchedule {
         if self.pauses.len() < PAUSES_MAX {
             self.pauses.insert(until);
         }
+    }
+
+    fn claim_by(&mut self, due: Timestamp) {
+        self.claim = Some(self.claim.map_or(due, |claim| claim.min(due)));
     }
 
     fn count_soon(&mut self, now: Timestamp) {
@@ -254,11 +259,15 @@ impl ReplicationSchedule {
                 }
             }
         }
-        if scan.only.is_some() && self.repositories.len() > BACKLOG.0 {
-            self.rest = now.after(took.saturating_mul(BACKLOG.1).min(BATCH_PAUSE.1));
+        let has_backlog = scan.only.is_some() && self.repositories.len() > BACKLOG.0;
+        if has_backlog {
+            let factor = if queued == 0 { FUTILE } else { BACKLOG.1 };
+            self.rest = now.after(took.saturating_mul(factor).min(BATCH_PAUSE.1));
         }
-        if queued > 0 || until.is_none() {
-            // Another supervisor may have queued replicas first, so there may be some even if this scan added none.
+        // Another supervisor may have queued replicas first, so there may be some even if this scan added none.
+        if queued == 0 && has_backlog {
+            self.claim_by(now.after(BURST));
+        } else if queued > 0 || until.is_none() {
             self.claims_possible(now);
         }
     }
@@ -281,8 +290,7 @@ impl ReplicationSchedule {
             return;
         }
         let pause = self.idle.pause().max(took.saturating_mul(COUNT.1));
-        let due = now.after(pause);
-        self.claim = Some(self.claim.map_or(due, |claim| claim.min(due)));
+        self.claim_by(now.after(pause));
     }
 
     /// Records that the database did not answer. The query is repeated after a pause. Returns whether it is the first

@@ -189,12 +189,26 @@ fn short_transfers_are_replaced_by_one_claim() {
 #[test]
 fn scans_of_many_changed_repositories_leave_the_database_to_others() {
     let mut schedule = resting();
-    (0..BACKLOG.0 + 2).for_each(|number| schedule.repository_changed(at(2_000), &vs(), &path(number)));
-    let mut after_scan = |ms| {
+    (0..BACKLOG.0 + 3).for_each(|number| schedule.repository_changed(at(2_000), &vs(), &path(number)));
+    let mut after_scan = |ms, queued| {
         let Next::Scan(scan) = schedule.next(at(ms), 0, |_| false) else { panic!("no scan at {ms}") };
-        schedule.scanned(at(ms + 1), &scan, 0, None, QUICK);
+        schedule.scanned(at(ms + 1), &scan, queued, None, QUICK);
         schedule.next(at(ms + 1), 0, |_| false)
     };
-    assert_eq!(after_scan(2_500), Next::At(at(2_510)));
-    assert!(matches!(after_scan(2_510), Next::Scan(_)), "few are left");
+    assert_eq!(after_scan(2_500, 1), Next::At(at(2_510)));
+    assert_eq!(after_scan(2_510, 0), Next::At(at(2_540)));
+    assert!(matches!(after_scan(2_540, 0), Next::Scan(_)), "few are left");
+}
+
+#[test]
+fn many_scans_that_queue_nothing_share_one_claim() {
+    let mut schedule = resting();
+    (0..2 * BACKLOG.0).for_each(|number| schedule.repository_changed(at(2_000), &vs(), &path(number)));
+    for ms in (2_500..3_000).step_by(30) {
+        let Next::Scan(scan) = schedule.at(ms) else { panic!("no scan at {ms}") };
+        schedule.scanned(at(ms), &scan, 0, None, QUICK);
+    }
+    assert_eq!(schedule.at(3_000), Next::Claim(8));
+    schedule.scanned(at(3_001), &single(0), 1, None, QUICK);
+    assert_eq!(schedule.at(3_001), Next::Claim(8), "a queued replica does not wait");
 }

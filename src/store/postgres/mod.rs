@@ -8,11 +8,11 @@
 //! Each operation has three limits: the server's `statement_timeout` and `lock_timeout`, and a slightly longer one here
 //! for a server that does not answer. If the caller is cancelled, the connection is closed.
 
-mod background;
 mod cache;
 mod catalog;
 mod census;
 mod connection;
+mod copy_groups;
 mod election;
 mod epoch;
 mod errors;
@@ -29,11 +29,11 @@ mod repositories;
 mod rights;
 
 use super::{COUNT_LIMIT, StoreError, StoreErrorKind, StoreOp, rows, statement::Document, statement::Statement};
-use background::Background;
 use connection::Connection;
 use connection::address::{Address, Schema};
 use connection::pool::Pool;
 use connection::row::ResultRow;
+use copy_groups::CopyGroups;
 use deadpool::unmanaged::Object;
 use diesel::{deserialize::FromSqlRow, pg::Pg, sql_types::Untyped};
 use rights::Refused;
@@ -147,7 +147,7 @@ pub struct PostgresStore {
     reserved: Pool,
     options: Arc<PostgresOptions>,
     ceded: Arc<Ceded>,
-    background: Arc<Background>,
+    copies: Arc<CopyGroups>,
     /// An address that provides a session of its own, as the listener needs.
     session: Address,
     /// Whether the last read found policy `half`, which needs a longer statement. A wrong guess costs one more read.
@@ -215,9 +215,9 @@ impl PostgresStore {
         let options = Arc::new(options);
         let pool = |size| Pool::new(address.clone(), Arc::clone(&options), size);
         let (pool, reserved) = (pool(options.pool_size.max(1)), pool(reserved(options.pool_size)));
-        let (ceded, background, counts_members, crowded) = Default::default();
+        let (ceded, copies, counts_members, crowded) = Default::default();
         let echo = format!("quorate_echo_{}", uuid::Uuid::new_v4().simple()).into();
-        Ok(PostgresStore { pool, reserved, options, ceded, background, session, counts_members, crowded, echo })
+        Ok(PostgresStore { pool, reserved, options, ceded, copies, session, counts_members, crowded, echo })
     }
 
     /// Checks an address and reads the files with certificates that it names, without a connection.

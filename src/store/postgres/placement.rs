@@ -127,7 +127,6 @@ impl PlacementStore for PostgresStore {
         let read = Statement::new("SELECT quorate_moves_next($1::json, $2, $3)::text AS document");
         let read = read.optional_text(targets.map(node_rows)).bigint(STARTED_MAX.into()).bigint(waiting.into());
         Box::pin(async {
-            let _turn = self.background.turn().await;
             Ok(self.document::<Vec<MoveRow>>(StoreOp::Moves, read).await?.into_iter().map(Into::into).collect())
         })
     }
@@ -136,7 +135,6 @@ impl PlacementStore for PostgresStore {
         Box::pin(async move {
             let op = StoreOp::MovesAdvance;
             let call = Statement::new(write_call!("quorate_moves_advance($1::json)")).text(json(op, steps)?);
-            let _turn = self.background.turn().await;
             outcome(op, &self.write(op, call).await?, Done::counted)
         })
     }

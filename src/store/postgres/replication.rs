@@ -119,7 +119,6 @@ impl ReplicationStore for PostgresStore {
                 .bigint(i64::from(claim.per_node))
                 .bigint(millis(claim.lease))
                 .bigint(i64::from(reserve));
-            let _turn = self.background.turn().await;
             let claimed: Vec<serde_json::Value> = self.document(op, call).await?;
             // A foreign writer's invalid path must not keep the others from being repaired. Its claim ends by itself.
             let readable = claimed.into_iter().filter_map(|one| serde_json::from_value::<ClaimedDoc>(one).ok());

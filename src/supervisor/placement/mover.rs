@@ -32,6 +32,8 @@ use tokio::time::{Instant, sleep, timeout};
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pauses between rounds without progress.
 const POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
+/// Minimum pause for each move that copies. A round reads all moves, so with many it should find many that have a step to make.
+const PAUSE_PER_COPY: Duration = Duration::from_micros(1_250);
 /// Pauses between plans that start nothing, and after errors.
 const REPLAN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// The pause after a handover has given way to a long write. Each attempt holds the other writes back.
@@ -223,7 +225,8 @@ impl Mover {
             (self.poll, self.replan, self.plan_at) = (POLL, REPLAN, self.plan_at.min(Instant::now() + REPLAN.next()));
         }
         (self.is_active, self.survey) = (!moves.is_empty(), Some((survey, taken, has_lease)));
-        Ok(self.poll.pause())
+        let copying = moves.iter().filter(|one| one.stage == Stage::Copying).take(STEPS_MAX);
+        Ok(self.poll.pause().max(copying.map(|_| PAUSE_PER_COPY).sum()))
     }
 
     /// Returns whether a move has got further.
@@ -258,7 +261,9 @@ impl Mover {
                 }
             }
             target.into_iter().for_each(|to| self.arrivals.add(now, to, one.id, one.planned.bytes));
-            active.extend((is_running || starts).then_some(one.planned.reason));
+            // A move that has copied its data makes room for the next one in the same round.
+            let counts = (is_running || starts) && !matches!(step, Step::Unassign);
+            active.extend(counts.then_some(one.planned.reason));
             if !matches!(step, Step::Wait(_)) {
                 due.push(prepared(at, one, step));
             }
@@ -277,7 +282,9 @@ impl Mover {
             let store = at.placement_store()?;
             at.ensure_database_current()?;
             has_progress |= at.change(|| store.moves_advance(batch)).await? > 0;
-            at.inner.replications.claim_now();
+            if batch.iter().any(|step| matches!(step.change, MoveChange::Start { .. })) {
+                at.inner.replications.claim_now();
+            }
         }
         Ok(has_progress)
     }

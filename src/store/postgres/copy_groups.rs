@@ -1,5 +1,4 @@
-//! Copies and moves send one statement at a time. So a rebuild takes one connection and one core of the server, and leaves the others
-//! to lookups and elections. Copies that end meanwhile are recorded by a group commit.
+//! Group commit of copies that have ended. One group is sent at a time, and copies that end meanwhile form the next.
 
 use super::{PostgresStore, json, notifications::write_call};
 use crate::{
@@ -12,12 +11,12 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, mem::take, time::Duration};
 use tokio::{
-    sync::{Mutex, MutexGuard, oneshot},
+    sync::{Mutex, oneshot},
     task::yield_now,
     time::timeout,
 };
 
-/// After this time a statement is sent out of turn, because the running one may wait for a lock.
+/// After this time a group is sent out of turn, because the connection of the running one may hang.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// Maximum number of copies in a group. With more, the change feed would name their whole virtual storage.
 const GROUP_MAX: usize = 64;
@@ -43,18 +42,13 @@ struct Recorded {
 type Waiting = (Copied, oneshot::Sender<Result<bool, StoreError>>);
 
 #[derive(Default)]
-pub(super) struct Background {
+pub(super) struct CopyGroups {
     turn: Mutex<()>,
     /// The next group.
     group: Mutex<Vec<Waiting>>,
 }
 
-impl Background {
-    /// Hold the result while the statement runs. `None`: the wait was too long.
-    pub(super) async fn turn(&self) -> Option<MutexGuard<'_, ()>> {
-        timeout(WAIT_MAX, self.turn.lock()).await.ok()
-    }
-
+impl CopyGroups {
     /// Adds a copy to the next group, unless that is full.
     async fn join(&self, waiting: Waiting) {
         let mut group = self.group.lock().await;
@@ -78,13 +72,13 @@ impl PostgresStore {
             generation: copy.generation,
         };
         let (respond, mut response) = oneshot::channel();
-        self.background.join((copied, respond)).await;
+        self.copies.join((copied, respond)).await;
         // Transfers that have ended at the same time join, too.
         yield_now().await;
         let recorded = tokio::select! {
             biased;
             recorded = &mut response => recorded,
-            turn = self.background.turn() => {
+            turn = timeout(WAIT_MAX, self.copies.turn.lock()) => {
                 self.record_group().await;
                 drop(turn);
                 response.await
@@ -95,7 +89,7 @@ impl PostgresStore {
     }
 
     async fn record_group(&self) {
-        let (op, group) = (StoreOp::ReplicationEnd, take(&mut *self.background.group.lock().await));
+        let (op, group) = (StoreOp::ReplicationEnd, take(&mut *self.copies.group.lock().await));
         if group.is_empty() {
             return;
         }
