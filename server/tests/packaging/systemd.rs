@@ -52,6 +52,14 @@ fn a_restart_follows_only_where_it_helps() {
     }
 }
 
+#[test]
+fn the_sidecar_stops_before_its_service_and_systemd_accepts_its_unit() {
+    let unit = read("packaging/systemd/quorate-sidecar.service");
+    assert!(unit.lines().any(|line| line == "KillMode=mixed"));
+    // The copy is named quorate.service, and cannot be ordered after itself.
+    assert_eq!(complaints(&unit.replace("After=quorate.service", "")).unwrap_or_default(), [""; 0]);
+}
+
 /// System calls of `quorate serve` with SQLite, its API and a reload, as `strace -f` printed them.
 const CALLS: &str = "accept4 access arch_prctl bind brk clock_nanosleep clone3 close connect epoll_create1 epoll_ctl \
     epoll_wait eventfd2 execve exit exit_group faccessat2 fcntl fsync ftruncate futex geteuid getpeername getpid \

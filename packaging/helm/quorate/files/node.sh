@@ -1,0 +1,67 @@
+#!/bin/sh
+# The entrypoint, readiness probe and preStop hook of a node: node.sh start FLAGS… | ready DRAIN | stop DRAIN WAIT
+# DRAIN and WAIT are seconds.
+set -eu
+tls=/etc/quorate/tls
+run=/run/quorate
+
+quorate() {
+    SSL_CERT_FILE=$tls/ca.crt /opt/quorate/quorate --certificate $tls/tls.crt --key $tls/tls.key --timeout 10 "$@"
+}
+contains() {
+    case $1 in *"$2"*) ;; *) return 1 ;; esac
+}
+# Kubernetes shows the text in the pod's events.
+fail() {
+    echo "$POD_NAME $1"
+    exit 1
+}
+
+case $1 in
+start)
+    shift
+    # The directory outlives a crashed container.
+    rm -f $run/caught-up $run/service.sock
+    date +%s >$run/started
+    export IMAGE_SSL_CERT_FILE="${SSL_CERT_FILE-}" SSL_CERT_FILE=$tls/ca.crt
+    exec /opt/quorate/quorate sidecar --certificate $tls/tls.crt --key $tls/tls.key \
+        --tls-certificate $tls/tls.crt --tls-key $tls/tls.key --tls-ca $tls/ca.crt "$@"
+    ;;
+service)
+    # The sidecar starts the service through this step, so that the service keeps the CAs of its image.
+    shift
+    SSL_CERT_FILE=$IMAGE_SSL_CERT_FILE
+    [ -n "$SSL_CERT_FILE" ] || unset SSL_CERT_FILE
+    exec "$@"
+    ;;
+ready)
+    node=$(quorate node "$POD_NAME" -o json) || fail "is not known to be healthy"
+    # The search for outdated replicas reads all repositories, so it ends with its first success.
+    [ ! -e $run/caught-up ] || exit 0
+    # The next node cannot hand over to a drained one. A drain that outlasts preStop's is an operator's.
+    read -r started <$run/started
+    if contains "$node" '"draining":true' && [ "$(date +%s)" -le $((started + $2)) ]; then
+        fail "is still drained"
+    fi
+    outdated=$(quorate repo outdated --node "$POD_NAME" -o jsonl)
+    [ -z "$outdated" ] || fail "is catching up: quorate repo outdated --node $POD_NAME"
+    : >$run/caught-up
+    ;;
+stop)
+    # A rolling update ignores the disruption budget, so another node may be down. A plan without `next` is safe.
+    deadline=$(($(date +%s) + $3))
+    while [ "$(date +%s)" -lt $deadline ]; do
+        # Exit code 2: the node is not in the cluster.
+        plan=$(quorate drain "$POD_NAME" --dry-run -o json) || [ $? -ne 2 ] || exit 0
+        if contains "$plan" '"next":null'; then break; fi
+        echo "$POD_NAME cannot be stopped yet"
+        sleep 1
+    done
+    # The drain expires instead of being undone, and never replaces an operator's.
+    node=$(quorate node "$POD_NAME" -o json) || fail "is not known to be healthy, and stops without a drain"
+    if contains "$node" '"draining":false'; then
+        quorate drain "$POD_NAME" --for "$2s" --reason "its pod stops" --yes
+    fi
+    ;;
+*) fail "has no step $1" ;;
+esac

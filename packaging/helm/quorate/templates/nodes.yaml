@@ -1,0 +1,101 @@
+{{- $labels := printf "{%s, app.kubernetes.io/component: node}" (include "quorate.labels" .) }}
+{{- $domain := include "quorate.domain" . }}
+{{- $nodes := .Values.nodes }}
+{{- $script := "/etc/quorate/config/node.sh" }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}-node
+  labels: {{ $labels }}
+spec:
+  replicas: {{ int $nodes.replicas }}
+  serviceName: {{ .Release.Name }}-pods
+  # OrderedReady would deadlock after a full outage: the first node may need the others to catch up.
+  podManagementPolicy: Parallel
+  # Cluster DNS may cache a pod's former address for 30 s.
+  minReadySeconds: 30
+  selector:
+    matchLabels: {{ $labels }}
+  template:
+    metadata:
+      labels: {{ $labels }}
+      annotations:
+        checksum/script: {{ .Files.Get "files/node.sh" | sha256sum | quote }}
+    spec:
+      {{- include "quorate.pod" (dict "all" .Values "own" $nodes "labels" $labels "user" $nodes.user) | nindent 6 }}
+      # After preStop, sidecar and service take at most a minute.
+      terminationGracePeriodSeconds: {{ add $nodes.stopWaitSeconds $nodes.drainSeconds 90 }}
+      initContainers:
+        - name: install
+          image: {{ quote .Values.image }}
+          command: [cp, -f, /usr/bin/quorate, /opt/quorate/quorate]
+          resources: {{ toJson $nodes.resources }}
+          securityContext: {{ include "quorate.restricted" . }}
+          volumeMounts:
+            - {name: binary, mountPath: /opt/quorate}
+      containers:
+        # One container, because the service must end with its sidecar, and kubelet restarts containers separately.
+        - name: node
+          image: {{ quote $nodes.image }}
+          command: [sh, {{ $script }}, start]
+          args:
+            - --name=$(POD_NAME)
+            - --listen=0.0.0.0:2305
+            - --data=/data/quorate
+            - {{ print "--service=" $nodes.address | quote }}
+            - --join
+            - --advertise=tls://$(POD_NAME).{{ $domain }}:2305
+            {{- range concat ($nodes.sidecarArgs | default list) (list "--" "sh" $script "service") $nodes.command }}
+            - {{ toJson . }}
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: QUORATE_SERVER
+              value: {{ range until 3 }}{{ if . }},{{ end }}https://{{ $.Release.Name }}-supervisor-{{ . }}.{{ $domain }}:8470{{ end }}
+            {{- range $nodes.env }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            - {name: sidecar, containerPort: 2305}
+          # Readiness paces updates and evictions, and routes nothing.
+          # There is no liveness probe: the sidecar exits if its service ends or a write hangs.
+          readinessProbe:
+            exec: {command: [sh, {{ $script }}, ready, "{{ int $nodes.drainSeconds }}"]}
+            periodSeconds: 5
+            timeoutSeconds: 60
+            failureThreshold: 2
+          lifecycle:
+            preStop:
+              exec: {command: [sh, {{ $script }}, stop, "{{ int $nodes.drainSeconds }}", "{{ int $nodes.stopWaitSeconds }}"]}
+          resources: {{ toJson $nodes.resources }}
+          securityContext: {{ include "quorate.restricted" . }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: binary, mountPath: /opt/quorate, readOnly: true}
+            - {name: run, mountPath: /run/quorate}
+            - {name: tmp, mountPath: /tmp}
+            - {name: config, mountPath: /etc/quorate/config}
+            - {name: tls, mountPath: /etc/quorate/tls}
+            {{- if $nodes.secret }}
+            - {name: service, mountPath: /etc/quorate/service}
+            {{- end }}
+      volumes:
+        - {name: binary, emptyDir: {}}
+        - {name: run, emptyDir: {}}
+        - {name: tmp, emptyDir: {}}
+        - {name: config, configMap: {name: {{ .Release.Name }}-config}}
+        - {name: tls, secret: {secretName: {{ quote .Values.tlsSecret }}, defaultMode: 0440}}
+        {{- with $nodes.secret }}
+        - {name: service, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+  # One volume: the service's data and the sidecar's log must be lost or restored together.
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $nodes.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ $nodes.storage }}}

@@ -1,0 +1,61 @@
+# Required: your build of packaging/docker/Dockerfile.
+image: ""
+imagePullSecrets: []
+clusterDomain: cluster.local
+
+# A Secret with PostgreSQL's `url`. Its other keys, such as a CA, are files in /etc/quorate/database.
+databaseSecret: quorate-database
+# A Secret with `tls.crt`, `tls.key` and `ca.crt`, for mutual TLS between all pods.
+tlsSecret: quorate-tls
+
+router:
+  # Required: either a Secret with the `tls.crt` and `tls.key` that clients see, or `plaintext: true`.
+  tlsSecret: ""
+  plaintext: false
+  # The keys `path_key`, `create`, `reads` and `writes` of [router].
+  pathKey: quorate-path
+  create: false
+  reads: []
+  writes: []
+
+# Each supervisor runs a router.
+supervisors:
+  # After a change, also set `expected_supervisors` with `quorate settings`.
+  replicas: 3
+  # Any other configuration key, as in {name: QUORATE_ROUTER__HOLD, value: 20s}.
+  env: []
+  # No CPU limit: a throttled supervisor withholds its votes.
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+
+nodes:
+  # Decommission the last nodes before you lower it.
+  replicas: 3
+  # Required: the image of your service, and its command. The image's entrypoint is not used.
+  image: ""
+  command: []
+  # Where the service listens: a Unix socket, or tcp://127.0.0.1:PORT.
+  address: unix:///run/quorate/service.sock
+  # More flags of `quorate sidecar`, as in --log-age=4h.
+  sidecarArgs: []
+  env: []
+  # An optional Secret, as for --authorization-file. Its keys are files in /etc/quorate/service.
+  secret: ""
+  # UID and GID of service and sidecar.
+  user: 10001
+  # The volume at /data. Kubernetes rejects later changes of these two.
+  storage: 10Gi
+  storageClass: ""
+  # How long preStop waits until all repositories keep their write quorum without this node.
+  stopWaitSeconds: 120
+  # How long preStop's drain lasts. Raise it if `quorate drain` takes longer.
+  drainSeconds: 30
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+
+# No two supervisors, and no two nodes, on one machine. Turn it off only for a trial.
+antiAffinity: true

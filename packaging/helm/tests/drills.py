@@ -1,0 +1,310 @@
+"""The chart with examples/notes: bad values, updates and scaling under writes, and failures. Then the systemd unit."""
+
+import itertools
+import json
+import os
+import re
+import shutil
+import signal
+import socket
+import sqlite3
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import grpc
+import yaml
+
+from kubelet import ADDRESSES, NETWORK, PORTS, TIMEOUT, Pod, run, wait
+
+HELM = Path(__file__).resolve().parents[1]
+SOURCE = HELM.parents[1]
+TENANTS = ["a", "b", "c"]
+BEGAN = time.monotonic()
+# Long timeouts for a loaded machine, and a short time until /readyz reports a database outage.
+SETTINGS = {
+    "HEALTH__TIMEOUT": "3s",
+    "HEALTH__CONNECT_TIMEOUT": "3s",
+    "HEALTH__STALL_LIMIT": "10s",
+    "CONSENSUS__VOTE_TTL": "30s",
+    "CONSENSUS__VOTER_TTL": "30s",
+    "ROUTER__HOLD": "100s",
+    "FEED__FAILSAFE_TTL": "2s",
+}
+
+
+def say(text):
+    print(f"{time.monotonic() - BEGAN:3.0f} s  {text}", flush=True)
+
+
+def template(*values, check=True):
+    env = json.dumps([{"name": f"QUORATE_{key}", "value": value} for key, value in SETTINGS.items()])
+    flags = [f"--set-json=supervisors.env={env}", *(f"--set={value}" for value in ("nodes.drainSeconds=5", *values))]
+    return run("helm", "template", "notes", "quorate", "-n", "shop", "-f", "notes.yaml", *flags, cwd=HELM, check=check)
+
+
+def render(*values):
+    return {(o["kind"], o["metadata"]["name"]): o for o in yaml.safe_load_all(template(*values).stdout) if o}
+
+
+class Cluster:
+    def __init__(self, binary, root):
+        self.binary, self.root, self.processes, self.acknowledged = binary, root, [], []
+        self.env = {"PATH": os.environ["PATH"], "PYTHONPATH": f"{root}:{SOURCE}/examples/notes"}
+        self.env["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix or str(root)
+        protoc = ["-Iexamples/notes", "-Iproto/quorate/snapshot/v1", "notes.proto", "snapshot.proto"]
+        outputs = [f"--python_out={root}", f"--grpc_python_out={root}"]
+        run(sys.executable, "-m", "grpc_tools.protoc", *protoc, *outputs, cwd=SOURCE)
+        # The manual's command, with addresses for the pods' names.
+        openssl = re.search(r"^openssl (.*\\\n)*.*", (HELM / "README.md").read_text(), re.MULTILINE)[0]
+        addresses = ",".join(f"IP:{address}" for address in ADDRESSES.values())
+        run("sh", "-c", openssl.replace("DNS:*.notes-pods.shop.svc.cluster.local", addresses), cwd=root)
+        self.certificate, key = (root / "tls.crt").read_text(), (root / "tls.key").read_text()
+        self.secrets = {
+            "quorate-database": {"url": f"postgres://quorate@{NETWORK}.100:27432/postgres"},
+            "quorate-tls": {"tls.crt": self.certificate, "tls.key": key, "ca.crt": self.certificate},
+            "notes": {"token": "secret", "authorization": "Bearer secret"},
+        }
+
+    def spawn(self, name, command, **options):
+        with (self.root / f"{name}.log").open("w") as log:
+            options |= {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, "start_new_session": True}
+            self.processes.append(subprocess.Popen(list(command), cwd=self.root, **options))
+        return self.processes[-1]
+
+    def start_database(self):
+        directories = [os.environ.get("POSTGRES_BIN"), *sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)]
+        initdb = shutil.which("initdb", path=":".join(map(str, filter(None, [*directories, os.environ["PATH"]]))))
+        assert initdb, "PostgreSQL's initdb is missing: install it, or set POSTGRES_BIN"
+        data, user = self.root / "postgres", "nobody" if os.geteuid() == 0 else None
+        data.mkdir()
+        if user:
+            self.root.chmod(0o711)
+            shutil.chown(data, user)
+        run(initdb, "--auth=trust", "--username=quorate", "--no-sync", data, user=user, cwd=data)
+        (data / "pg_hba.conf").write_text("host all all 127.0.0.0/8 trust\n")
+        flags = ["-D", data, "-F", "-h", f"{NETWORK}.100", "-p", "27432", "-k", ""]
+        self.database = self.spawn("postgres", [Path(initdb).with_name("postgres"), *flags], user=user)
+
+    def stop(self):
+        for process in reversed(self.processes):
+            if process.poll() is None:
+                # SIGKILL would leave PostgreSQL's shared memory behind.
+                os.killpg(process.pid, signal.SIGQUIT if process is self.database else signal.SIGKILL)
+            process.wait()
+
+    def quorate(self, line):
+        server = next(pod for pod in self.supervisors if pod.is_endpoint).local("/run/quorate/quorate.sock")
+        return run(self.binary, "--server", server, "--timeout=60", *line.split(), env=self.env).stdout
+
+    def is_drained(self, pod):
+        return json.loads(self.quorate(f"node {pod.name} -o json"))["data"][0]["draining"]
+
+    def primaries(self, pod):
+        return self.quorate(f"node {pod.name} --primaries -o jsonl")
+
+    def write(self, tenant):
+        """Inserts a note on a new connection to one of the Service's endpoints."""
+        routers, body = [pod for pod in self.supervisors if pod.is_endpoint], os.urandom(8)
+        router = routers[body[0] % len(routers)]
+        target, options = f"{router.address}:{PORTS[8480]}", [("grpc.enable_http_proxy", 0)]
+        if (router.root / "router").exists():
+            channel = grpc.secure_channel(target, grpc.ssl_channel_credentials(self.certificate.encode()), options)
+        else:
+            channel = grpc.insecure_channel(target, options)
+        with channel:
+            metadata = [("x-tenant", tenant), ("authorization", "Bearer secret")]
+            # The prefix encodes field 3 of `Note`, with 8 bytes.
+            channel.unary_unary("/notes.v1.Notes/Insert")(b"\x1a\x08" + body, TIMEOUT, metadata)
+        self.acknowledged.append((tenant, body))
+
+    def written(self, tenant):
+        return sorted(body for to, body in self.acknowledged if to == tenant)
+
+
+def stored(pod, tenant):
+    with closing(sqlite3.connect(pod.local(f"/data/notes/{tenant}.db"), timeout=TIMEOUT)) as db:
+        return sorted(body for (body,) in db.execute("SELECT body FROM notes"))
+
+
+@contextmanager
+def writing(cluster):
+    done, failures = threading.Event(), []
+
+    def write():
+        tenants = itertools.cycle(TENANTS)
+        while not done.wait(0.1):
+            try:
+                cluster.write(next(tenants))
+            except Exception as failure:
+                failures.append(failure)
+
+    thread = threading.Thread(target=write, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+    thread.join()
+    assert not failures, failures
+
+
+def bad_values():
+    for value in [
+        "nodes.image=",
+        "nodes.replicas=2",
+        "nodes.replcas=4",
+        "nodes.address=tcp://0.0.0.0:1",
+        "router.plaintext=false",
+    ]:
+        result = template(value, check=False)
+        assert result.returncode and re.split("[.=]", value)[1] in result.stdout, f"{value}: {result.stdout}"
+    say("bad values are rejected by name")
+
+
+def install(cluster):
+    objects = render()
+    cluster.supervisors = [Pod(cluster, objects, "notes-supervisor", i) for i in range(3)]
+    cluster.nodes = [Pod(cluster, objects, "notes-node", i) for i in range(3)]
+    cluster.start_database()
+    for step in (Pod.create, Pod.until_ready):
+        for pod in cluster.nodes + cluster.supervisors:
+            step(pod)
+    # Listeners beyond loopback have stricter rules.
+    pod, config = cluster.supervisors[0], cluster.root / "unbound.toml"
+    config.write_text((pod.root / "config/quorate.toml").read_text().replace(f"{pod.address}:", "0.0.0.0:"))
+    run(cluster.binary, "config", "check", config, env=pod.env)
+    for tenant in TENANTS:
+        cluster.quorate(f"repo add {tenant} --yes --reason test")
+        cluster.write(tenant)
+    say("all pods are ready")
+
+
+def rolling_update(cluster):
+    """Both StatefulSets roll at once, as after a change of `image`. The routers also get TLS."""
+    objects = render("router.plaintext=false", "router.tlsSecret=quorate-tls")
+    for i in (2, 1, 0):
+        node, supervisor = cluster.nodes[i], cluster.supervisors[i]
+        hook = supervisor.pre_stop()
+        # As for kubelet, the exit code does not matter: it is also 1 if a replica lags just after the handover.
+        node.pre_stop().wait(TIMEOUT)
+        wait(f"{node.name} has handed over", lambda node=node: not cluster.primaries(node))
+        node.terminate()
+        cluster.write("a")
+        missed = set(cluster.written("a"))
+        node.create()
+        assert hook.wait(TIMEOUT) == 0
+        supervisor.terminate()
+        cluster.supervisors[i] = supervisor = Pod(cluster, objects, "notes-supervisor", i)
+        supervisor.create()
+        node.until_ready()
+        assert missed <= set(stored(node, "a")), f"{node.name} is ready before it has caught up"
+        assert not cluster.is_drained(node), f"{node.name} is still drained"
+        supervisor.until_ready()
+        say(f"{node.name} and {supervisor.name} are replaced")
+
+
+def scale_up(cluster):
+    objects = render("nodes.replicas=4")
+    objects["StatefulSet", "notes-node"]["spec"]["replicas"] -= 1
+    assert objects == cluster.nodes[0].objects, "scaling would restart pods"
+    cluster.nodes.append(pod := Pod(cluster, objects, "notes-node", 3))
+    pod.create()
+    pod.until_ready()
+    cluster.quorate(f"repo move c --from notes-node-0 --to {pod.name} --yes --reason test")
+    say("a fourth node has joined, and has a replica")
+
+
+def crash(cluster):
+    crashed, other = cluster.nodes[:2]
+    cluster.quorate(f"drain {other.name} --wait --yes")
+    crashed.process.kill()
+    crashed.process.wait()
+    cluster.write("a")
+    hook, log = other.pre_stop(), cluster.root / f"{other.name}-preStop.log"
+    wait("preStop waits for the crashed node", lambda: "cannot be stopped yet" in log.read_text())
+    # A locked file keeps the healthy node from catching up.
+    with closing(sqlite3.connect(crashed.local("/data/notes/a.db"), timeout=TIMEOUT)) as db:
+        db.execute("BEGIN IMMEDIATE")
+        crashed.start()
+        event = cluster.root / f"{crashed.name}-readiness.log"
+        wait("a lagging node is unready", lambda: not crashed.probe("readiness") and "catching up" in event.read_text())
+    crashed.until_ready()
+    assert hook.wait(TIMEOUT) == 0
+    other.terminate()
+    other.create()
+    other.until_ready()
+    assert cluster.is_drained(other), "the operator's drain has ended"
+    say("readiness and preStop wait for a crashed node to catch up, and an operator's drain stays")
+
+
+def compare(cluster):
+    for tenant in TENANTS:
+        for pod in cluster.nodes[1:] if tenant == "c" else cluster.nodes[:3]:
+            wait(f"{pod.name} has {tenant}", lambda p=pod, t=tenant: stored(p, t) == cluster.written(t))
+    say(f"none of {len(cluster.acknowledged)} writes failed, and each is once on three nodes")
+
+
+def database_outage(cluster):
+    cluster.database.send_signal(signal.SIGQUIT)
+    for pod in cluster.supervisors:
+        wait("/readyz reports the outage", lambda pod=pod: not pod.get("/readyz", "probes"))
+        assert pod.probe("readiness") and pod.probe("liveness"), f"{pod.name} is taken away"
+    wait("nodes cannot be evicted", lambda: not cluster.nodes[0].probe("readiness"))
+    say("without the database, routers stay ready and nodes do not")
+
+
+def systemd_unit(cluster):
+    """Runs ExecStart with the example's environment file."""
+
+    def read(name):
+        text = (HELM.parent / "systemd" / name).read_text().replace("\\\n", "")
+        text = re.sub("/(run|var/lib)/quorate-sidecar", str(cluster.root), text)
+        text = text.replace("/usr/local/bin/notes-server", "python3 -m service")
+        return dict(re.findall(r"^(\w+)=(.*)", text, re.MULTILINE))
+
+    (cluster.root / "token").write_text("secret")
+    env = cluster.env | read("sidecar.env") | {"SIDECAR_LISTEN": f"{NETWORK}.101:27305", "NOTES_TOKEN": "secret"}
+    env |= {"CREDENTIALS_DIRECTORY": str(cluster.root), "NOTIFY_SOCKET": str(cluster.root / "notify")}
+    command = re.sub(r"\$\{?(\w+)\}?", lambda m: env[m[1]], read("quorate-sidecar.service")["ExecStart"]).split()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+        notify.bind(env["NOTIFY_SOCKET"])
+        notify.settimeout(TIMEOUT)
+        process = cluster.spawn("unit", [cluster.binary, *command[1:]], env=env)
+        assert b"READY=1" in notify.recv(100)
+        wait("the service listens", (cluster.root / "service.sock").exists)
+        process.terminate()
+        assert process.wait(TIMEOUT) == 0
+    say("the systemd unit's command starts, notifies and stops")
+
+
+def main():
+    for stop in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, signal.default_int_handler)
+    bad_values()
+    with tempfile.TemporaryDirectory(prefix="chart-") as root:
+        cluster = Cluster(sys.argv[1], Path(root))
+        try:
+            install(cluster)
+            with writing(cluster):
+                rolling_update(cluster)
+                scale_up(cluster)
+            crash(cluster)
+            compare(cluster)
+            database_outage(cluster)
+            cluster.stop()
+            systemd_unit(cluster)
+        except BaseException:
+            for log in sorted(cluster.root.glob("*.log")):
+                print(f"== {log.name}", *log.read_text().splitlines()[-10:], sep="\n")
+            raise
+        finally:
+            cluster.stop()
+
+
+if __name__ == "__main__":
+    main()
