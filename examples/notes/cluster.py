@@ -22,19 +22,21 @@ HERE = Path(__file__).resolve().parent
 NODES = ["g1", "g2", "g3"]
 LATER = ["g4", "g5", "g6"]
 TENANT = "tenant-7"
+# With its argument `user`, Python would fork, which a process with threads of gRPC does not always survive.
+AS_POSTGRES = ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"] if os.geteuid() == 0 else []
 
 
 class Failure(Exception):
     """A promise was broken."""
 
 
-def wait(what, condition, seconds=180):
+def wait(what, condition, seconds=180, interval=0.1):
     """Return the seconds until the condition holds."""
     start = time.monotonic()
     while not condition():
         if time.monotonic() - start > seconds:
             raise Failure(f"waited {seconds} s until {what}")
-        time.sleep(0.1)
+        time.sleep(interval)
     return time.monotonic() - start
 
 
@@ -47,6 +49,17 @@ def generate(folder):
     sys.path.append(str(folder))
 
 
+def postgres_programs():
+    return max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: float(path.parent.name))
+
+
+def postgres_directory(path):
+    """Create a directory that PostgreSQL's user owns."""
+    path.mkdir()
+    if AS_POSTGRES:
+        shutil.chown(path, "postgres")
+
+
 def parser(description):
     """With the arguments that `prepared` needs."""
     parser = argparse.ArgumentParser(description=description)
@@ -57,12 +70,12 @@ def parser(description):
 
 
 @contextmanager
-def prepared(given, commands=False):
+def prepared(given, commands=False, kind=None):
     """Yield a cluster that has not started, and remove it afterwards. A `Failure` ends the program."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="notes-") as folder:
         generate(folder)
-        cluster = Cluster(given.program, Path(folder), given.port, commands)
+        cluster = (kind or Cluster)(given.program, Path(folder), given.port, commands)
         try:
             yield cluster
         except Failure as failure:
@@ -96,11 +109,7 @@ class Cluster:
 
     def start(self):
         self.folder.chmod(0o711)
-        (self.folder / "postgres").mkdir()
-        if os.geteuid() == 0:
-            shutil.chown(self.folder / "postgres", "postgres")
-        self.postgres("initdb", "--auth=trust", "--username=quorate", "--no-sync")
-        self.start_database()
+        settings = self.create_database()
         for node in NODES:
             self.start_node(node)
         token = (self.folder / "token").read_text()
@@ -110,13 +119,15 @@ class Cluster:
             config = self.folder / f"s{i}.toml"
             config.write_text(f"""
                 name = "s{i}"
-                database.url = "postgres://quorate@127.0.0.1:{self.port}/postgres"
+                {settings}
                 consensus.expected_supervisors = 3
                 server.socket = "{self.folder}/s{i}.sock"
-                router = {{ listen = "{router}", path_key = "x-tenant", reads = ["/notes.v1.Notes/Export"] }}
+                router.listen = "{router}"
+                router.path_key = "x-tenant"
+                router.reads = ["/notes.v1.Notes/Export"]
                 {storage}
             """)
-            self.spawn(f"s{i}", ["serve", "--config", config])
+            self.spawn(f"s{i}", [self.program, "serve", "--config", config])
         wait("the cluster is healthy", lambda: self.run("check").returncode == 0, 60)
 
     def stop(self):
@@ -131,12 +142,16 @@ class Cluster:
             if self.disk(node).is_mount():
                 subprocess.run(["umount", "--lazy", self.disk(node)], check=True)
 
-    def postgres(self, program, *arguments):
-        programs = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: float(path.parent.name))
-        command = [programs / program, "-D", self.folder / "postgres", *arguments]
-        # With its argument `user`, Python would fork, which a process with threads of gRPC does not always survive.
-        user = ["/usr/sbin/runuser", "-u", "postgres", "--"] if os.geteuid() == 0 else []
-        subprocess.run([*user, *command], cwd="/", check=True, stdout=subprocess.DEVNULL)
+    def postgres(self, program, *arguments, data="postgres"):
+        command = [*AS_POSTGRES, postgres_programs() / program, "-D", self.folder / data, *arguments]
+        subprocess.run(command, cwd="/", check=True, stdout=subprocess.DEVNULL)
+
+    def create_database(self):
+        """Return the supervisors' settings for it."""
+        postgres_directory(self.folder / "postgres")
+        self.postgres("initdb", "--auth=trust", "--username=quorate", "--no-sync")
+        self.start_database()
+        return f'database.url = "postgres://quorate@127.0.0.1:{self.port}/postgres"'
 
     def start_database(self):
         options = f"-p {self.port} -h 127.0.0.1 -k {self.folder}/postgres"
@@ -145,10 +160,11 @@ class Cluster:
     def stop_database(self):
         self.postgres("pg_ctl", "stop", "-m", "immediate")
 
-    def spawn(self, name, arguments, **environment):
+    def spawn(self, name, command, **environment):
         with (self.folder / f"{name}.log").open("a") as log:
             self.processes[name] = subprocess.Popen(
-                [self.program, *arguments],
+                command,
+                cwd=self.folder,
                 stdout=log,
                 stderr=log,
                 env=self.environment | environment,
@@ -182,11 +198,17 @@ class Cluster:
 
     def start_node(self, node):
         self.disk(node).mkdir(parents=True, exist_ok=True)
-        self.spawn(node, self.sidecar_arguments(node), NODE=str(self.folder / node))
+        self.spawn(node, [self.program, *self.sidecar_arguments(node)], NODE=str(self.folder / node))
 
     def stop_node(self, node):
         self.processes[node].terminate()
         self.processes[node].wait(90)
+
+    def kill_node(self, node):
+        for which in ("sidecar", "service"):
+            with suppress(ProcessLookupError):  # The service ends with its sidecar.
+                os.kill(self.pid(node, which), signal.SIGKILL)
+        self.processes[node].wait()
 
     def pid(self, node, which):
         return self.processes[node].pid if which == "sidecar" else int((self.folder / node / "pid").read_text())

@@ -8,7 +8,6 @@ Fails for failed calls, lost or duplicated writes, data that is left behind, une
 import itertools
 import os
 import random
-import signal
 import threading
 import time
 from collections import Counter
@@ -38,6 +37,10 @@ class Clients:
         self.ended = threading.Event()
         self.threads = [threading.Thread(target=self.run, daemon=True) for _ in range(WRITERS)]
 
+    def start(self):
+        for thread in self.threads:
+            thread.start()
+
     def options(self, tenant):
         return {"metadata": [("x-tenant", tenant), ("authorization", self.cluster.authorization)], "timeout": 120}
 
@@ -59,17 +62,57 @@ class Clients:
             self.seconds.append(time.monotonic() - start)
 
 
-class Growth:
-    """The steps of the drill."""
+class Drill:
+    """Creates the tenants of the clients, and compares their replicas with the acknowledged writes."""
 
     def __init__(self, cluster, clients):
         self.cluster, self.clients, self.alive = cluster, clients, list(NODES)
-        self.necessary = 0
 
     def do(self, *arguments):
         done = self.cluster.run(*arguments, "--yes", "--reason=a drill")
         if done.returncode:
             raise Failure(f"`{' '.join(arguments)}` exits with {done.returncode}: {done.stdout}{done.stderr}")
+
+    def large_notes(self, node, tenant):
+        if not self.cluster.file(node, tenant).exists():
+            return 0
+        return self.cluster.query(node, f"SELECT count(*) FROM notes WHERE length(body) = {NOTE}", tenant)[0][0]
+
+    def add_tenants(self):
+        for tenant in self.clients.tenants:
+            self.do("repo", "add", tenant)
+            self.clients.upload(tenant, range(self.clients.tenants[tenant]))
+        for tenant in self.clients.tenants:
+            self.settle(tenant)
+
+    def settle(self, tenant):
+        wait("all are in sync", lambda: self.cluster.explain(tenant).get("availability", {}).get("copies") == 3)
+
+    def check(self, tenant):
+        self.settle(tenant)
+        hosts = [node for node in self.alive if self.large_notes(node, tenant)]
+        for node in hosts:
+            rows = self.cluster.query(node, f"SELECT id, body FROM notes WHERE length(body) < {NOTE}", tenant)
+            is_whole = self.large_notes(node, tenant) == self.clients.tenants[tenant]
+            if len(hosts) != 3 or not is_whole or sorted(rows) != sorted(self.clients.acknowledged[tenant]):
+                raise Failure(f"{tenant} is on {hosts}, and {node} has {len(rows)} of its notes")
+        if not hosts:
+            raise Failure(f"{tenant} is gone")
+
+    def finish(self):
+        self.clients.ended.set()
+        for thread in self.clients.threads:
+            thread.join()
+        if self.clients.errors:
+            raise Failure(str(Counter(self.clients.errors)))
+        for tenant in self.clients.tenants:
+            self.check(tenant)
+
+
+class Growth(Drill):
+    """The steps of the drill."""
+
+    necessary = 0
 
     def loads(self):
         return {node["storage"]: node for node in self.cluster.get("moves").get("nodes", [])}
@@ -78,11 +121,6 @@ class Growth:
         now = self.cluster.get("moves")
         deleting = (node["deletions"] for node in now.get("nodes", []) if node["storage"] in self.alive)
         return now and not (now["running"] or now["waiting"] or any(deleting))
-
-    def large_notes(self, node, tenant):
-        if not self.cluster.file(node, tenant).exists():
-            return 0
-        return self.cluster.query(node, f"SELECT count(*) FROM notes WHERE length(body) = {NOTE}", tenant)[0][0]
 
     def held(self, node):
         """In MB, by the node's own files."""
@@ -126,8 +164,7 @@ class Growth:
 
     def die(self):
         lost = self.held("g2")
-        for which in ("sidecar", "service"):
-            os.kill(self.cluster.pid("g2", which), signal.SIGKILL)
+        self.cluster.kill_node("g2")
         self.alive.remove("g2")
         wait("its replicas are rebuilt", lambda: self.loads().get("g2", {}).get("replicas") == 0, 600)
         return lost
@@ -167,45 +204,20 @@ class Growth:
         wait("it has moved", self.rests)
         print(f"a primary moves during an upload of {uploaded:.1f} s: {time.monotonic() - start:.1f} s")
 
-    def settle(self, tenant):
-        wait("all are in sync", lambda: self.cluster.explain(tenant).get("availability", {}).get("copies") == 3)
-
-    def check(self, tenant):
-        self.settle(tenant)
-        hosts = [node for node in self.alive if self.large_notes(node, tenant)]
-        for node in hosts:
-            rows = self.cluster.query(node, f"SELECT id, body FROM notes WHERE length(body) < {NOTE}", tenant)
-            is_whole = self.large_notes(node, tenant) == self.clients.tenants[tenant]
-            if len(hosts) != 3 or not is_whole or sorted(rows) != sorted(self.clients.acknowledged[tenant]):
-                raise Failure(f"{tenant} is on {hosts}, and {node} has {len(rows)} of its notes")
-        if not hosts:
-            raise Failure(f"{tenant} is gone")
-
     def run(self):
         # All nodes share one disk here.
         self.do("settings", "watermark=100", "rebuild_delay=5s")
-        for tenant in self.clients.tenants:
-            self.do("repo", "add", tenant)
-            self.clients.upload(tenant, range(self.clients.tenants[tenant]))
-        for tenant in self.clients.tenants:
-            self.settle(tenant)
+        self.add_tenants()
         # The first imports were of empty tenants.
         for file in self.cluster.folder.glob("g?/imported"):
             file.unlink()
-        for thread in self.clients.threads:
-            thread.start()
+        self.clients.start()
         self.measure("three nodes join", self.grow)
         self.measure("g2 dies", self.die)
         self.measure("g1 is retired", self.retire)
         print(f"in all: {self.copied() / self.necessary:.2f} times what was necessary")
         self.move_during_upload(min(self.clients.tenants, key=self.clients.tenants.get))
-        self.clients.ended.set()
-        for thread in self.clients.threads:
-            thread.join()
-        if self.clients.errors:
-            raise Failure(str(Counter(self.clients.errors)))
-        for tenant in self.clients.tenants:
-            self.check(tenant)
+        self.finish()
 
 
 def main():
