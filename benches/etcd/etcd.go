@@ -1,0 +1,76 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	etcdClientPort, etcdPeerPort = 1, 4
+	// A follower does not resend a write that it has forwarded to a dead leader, so the client must time out and retry.
+	etcdFailoverTimeout = 100 * time.Millisecond
+)
+
+var etcdMembers = []string{"e1", "e2", "e3"}
+
+type etcd struct {
+	*lab
+	clients []client
+}
+
+func measureEtcd(l *lab, r results) {
+	e := &etcd{lab: l}
+	for i := range etcdMembers {
+		e.startMember(i)
+		e.clients = append(e.clients, l.connect(l.address(etcdClientPort+i), "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"))
+	}
+	l.fill(e.clients[0])
+	for _, w := range workloads {
+		r[w.name] = l.measureLoad(e.clients[e.settle()], w, map[string][]int{"etcd": l.pids(etcdMembers...)})
+	}
+	l.measureFailovers(e, r)
+}
+
+func (e *etcd) startMember(i int) {
+	url := func(port int) string { return "http://" + e.address(port) }
+	var peers []string
+	for i, name := range etcdMembers {
+		peers = append(peers, fmt.Sprint(name, "=", url(etcdPeerPort+i)))
+	}
+	_ = e.reap(etcdMembers[i])
+	e.start(etcdMembers[i], "etcd", "--name", etcdMembers[i], "--initial-cluster", strings.Join(peers, ","),
+		"--listen-client-urls", url(etcdClientPort+i), "--advertise-client-urls", url(etcdClientPort+i),
+		"--listen-peer-urls", url(etcdPeerPort+i), "--initial-advertise-peer-urls", url(etcdPeerPort+i))
+}
+
+func (e *etcd) memberPids(i int) []int { return e.pids(etcdMembers[i]) }
+
+func (e *etcd) survivor(leader int) client {
+	follower := e.clients[(leader+1)%len(e.clients)]
+	follower.timeout = etcdFailoverTimeout
+	return follower
+}
+
+func (e *etcd) isLeader(c client) bool {
+	const headerField, memberField, leaderField = 1, 2, 4
+	status, err := c.call(e.ctx, "/etcdserverpb.Maintenance/Status", 0, nil)
+	return err == nil && bytes.Equal(field(field(status, headerField), memberField), field(status, leaderField))
+}
+
+func (e *etcd) settle() (leader int) {
+	lags := func(c client) bool {
+		c.timeout = time.Second
+		return c.read(e.ctx, 0, key(0, 0)) != nil
+	}
+	e.wait("all members serve linearizable reads", func() bool {
+		if slices.ContainsFunc(e.clients, lags) {
+			return false
+		}
+		leader = slices.IndexFunc(e.clients, e.isLeader)
+		return leader >= 0
+	})
+	return max(leader, 0)
+}

@@ -1,0 +1,119 @@
+package main
+
+import (
+	"fmt"
+	"log"
+	"slices"
+	"syscall"
+	"time"
+)
+
+const (
+	outage    = 5 * time.Second
+	outageRow = "gap in a database outage of 5 s"
+)
+
+var workloads = []workload{
+	{"1 caller, write, p50", 1, 1, false},
+	{"1 caller, linearizable read, p50", 1, 1, true},
+	{"64 callers, 64 repositories, writes", manyCallers, manyCallers, false},
+	{"64 callers, 64 repositories, reads", manyCallers, manyCallers, true},
+	{"64 callers, 1 repository, writes (service: serially)", manyCallers, 1, false},
+}
+
+var faults = []struct {
+	name   string
+	signal syscall.Signal
+}{{"gap after SIGKILL", syscall.SIGKILL}, {"gap after SIGSTOP", syscall.SIGSTOP}}
+
+type result struct {
+	value  float64 // a latency or a gap, in milliseconds
+	rate   float64 // calls per second
+	failed int64
+	cpu    map[string]time.Duration // per call, by group of processes
+}
+
+// results are those of one system, by row.
+type results map[string]result
+
+// A cluster has three members, one of which leads repository 0.
+type cluster interface {
+	// settle waits until all members are in sync.
+	settle() (leader int)
+	// survivor returns a client whose connection outlives the leader.
+	survivor(leader int) client
+	memberPids(member int) []int
+	startMember(member int)
+}
+
+func milliseconds(duration time.Duration) float64 { return duration.Seconds() * 1e3 }
+
+func median(durations []time.Duration) time.Duration {
+	slices.Sort(durations)
+	return (durations[(len(durations)-1)/2] + durations[len(durations)/2]) / 2
+}
+
+// fill creates the repositories, and the keys that are read.
+func (l *lab) fill(c client) {
+	for i := range manyCallers {
+		l.wait(repositoryPath(i)+" takes a write", func() bool { return c.write(l.ctx, i, key(i, 0)) == nil })
+	}
+}
+
+func (l *lab) measureLoad(c client, w workload, groups map[string][]int) result {
+	if !l.ok(nil) {
+		return result{}
+	}
+	log.Print("  ", w.name)
+	cpu := map[string]time.Duration{}
+	for group, pids := range groups {
+		cpu[group] = l.cpu(pids)
+	}
+	var failed failures
+	start := time.Now()
+	latencies := l.load(c, w, &failed)
+	rate := float64(len(latencies)) / time.Since(start).Seconds()
+	if len(latencies) == 0 {
+		l.fail(fmt.Errorf("%s: no call succeeded", w.name))
+		return result{}
+	}
+	for group, pids := range groups {
+		cpu[group] = (l.cpu(pids) - cpu[group]) / time.Duration(len(latencies))
+	}
+	return result{milliseconds(median(latencies)), rate, failed.Load(), cpu}
+}
+
+func (l *lab) measureFailovers(c cluster, r results) {
+	for _, fault := range faults {
+		var gaps []time.Duration
+		var failed failures
+		for range l.trials {
+			leader := c.settle()
+			pids := c.memberPids(leader)
+			gap := l.gap(c.survivor(leader), &failed, func() { signalAll(fault.signal, pids) })
+			if fault.signal == syscall.SIGSTOP {
+				signalAll(syscall.SIGCONT, pids)
+			} else {
+				c.startMember(leader)
+			}
+			if !l.ok(nil) {
+				return
+			}
+			log.Printf("  %s of member %d: %.0f ms", fault.name, leader+1, milliseconds(gap))
+			gaps = append(gaps, gap)
+		}
+		r[fault.name+", p50"] = result{value: milliseconds(median(gaps)), failed: failed.Load()}
+		r[fault.name+", max"] = result{value: milliseconds(slices.Max(gaps)), failed: failed.Load()}
+	}
+}
+
+func measureService(l *lab, r results) {
+	l.start("service", l.self, serveCommand, l.directory, "tcp", l.address(0))
+	c := l.connect(l.address(0), servicePut, serviceGet)
+	l.fill(c)
+	for _, w := range workloads {
+		// Behind a sidecar the writes of one repository are serial.
+		w.callers = w.repositories
+		r[w.name] = l.measureLoad(c, w, map[string][]int{"service": l.pids("service")})
+	}
+}

@@ -1,0 +1,170 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+const postgresPort, routerPort, sidecarPort = 7, 8, 11
+
+var nodes, supervisors = []string{"g1", "g2", "g3"}, []string{"s1", "s2", "s3"}
+
+const supervisorConfig = `name = %q
+database.url = "postgres://quorate@%s/postgres"
+consensus.expected_supervisors = 3
+server.socket = %q
+router = { listen = %q, create = true }
+[[virtual_storage]]
+name = "default"
+`
+
+type quorate struct {
+	*lab
+	router       client
+	postgresUser *syscall.Credential // nil unless this process is root
+}
+
+func measureQuorate(l *lab, r results) {
+	q := &quorate{lab: l, router: l.connect(l.address(routerPort), servicePut, serviceGet)}
+	defer q.stopDatabase()
+	q.createDatabase()
+	for i := range nodes {
+		q.startMember(i)
+		q.startSupervisor(i)
+	}
+	l.wait("`quorate check` passes", func() bool {
+		return exec.CommandContext(l.ctx, l.binary, "--server", l.path("s1.sock"), "check").Run() == nil
+	})
+	l.fill(q.router)
+	for _, w := range workloads {
+		q.settle()
+		groups := map[string][]int{"router": l.pids("s1"), "sidecars": l.pids(nodes...), "services": q.servicePids(nodes...)}
+		r[w.name] = l.measureLoad(q.router, w, groups)
+	}
+	l.measureFailovers(q, r)
+	q.settle()
+	log.Print("  ", outageRow)
+	var failed failures
+	gap := l.gap(q.router, &failed, func() {
+		q.stopDatabase()
+		l.sleep(outage)
+		q.startDatabase()
+		q.settle()
+	})
+	r[outageRow] = result{value: milliseconds(gap), failed: failed.Load()}
+}
+
+// postgresPrograms returns the directory of PostgreSQL's server programs.
+func postgresPrograms() (string, error) {
+	installed, _ := filepath.Glob("/usr/lib/postgresql/[1-9][0-9]/bin")
+	initdb, err := exec.LookPath(filepath.Join(cmp.Or(os.Getenv("POSTGRES_BIN"), slices.Max(append(installed, ""))), "initdb"))
+	return filepath.Dir(initdb), err
+}
+
+func (q *quorate) createDatabase() {
+	q.ok(os.Mkdir(q.path("postgres"), 0o700))
+	if os.Geteuid() == 0 {
+		account, err := user.Lookup("postgres")
+		if !q.ok(err) {
+			return
+		}
+		uid, _ := strconv.Atoi(account.Uid)
+		gid, _ := strconv.Atoi(account.Gid)
+		q.postgresUser = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
+		q.ok(errors.Join(os.Chmod(q.directory, 0o711), os.Chown(q.path("postgres"), uid, gid)))
+	}
+	q.startAs(q.postgresUser, "initdb", filepath.Join(q.postgres, "initdb"), "-D", "postgres", "--auth=trust", "--username=quorate")
+	q.ok(q.reap("initdb"))
+	q.startDatabase()
+}
+
+func (q *quorate) startDatabase() {
+	q.startAs(q.postgresUser, "postgres", filepath.Join(q.postgres, "postgres"),
+		"-D", "postgres", "-h", "127.0.0.1", "-p", strconv.Itoa(q.port+postgresPort), "-k", "")
+}
+
+// stopDatabase is an immediate shutdown.
+func (q *quorate) stopDatabase() { q.stop("postgres", syscall.SIGQUIT) }
+
+func (q *quorate) startSupervisor(i int) {
+	name := supervisors[i]
+	config := fmt.Appendf(nil, supervisorConfig, name, q.address(postgresPort), q.path(name+".sock"), q.address(routerPort+i))
+	for i, node := range nodes {
+		config = fmt.Appendf(config, "[[virtual_storage.node]]\nstorage = %q\naddress = %q\n", node, "tcp://"+q.address(sidecarPort+i))
+	}
+	q.ok(os.WriteFile(q.path(name+".toml"), config, 0o600))
+	q.start(name, q.binary, "serve", "--config", name+".toml")
+}
+
+func (q *quorate) startMember(i int) {
+	name, socket := nodes[i], q.path(nodes[i]+".sock")
+	_ = q.reap(name)
+	q.start(name, q.binary, "sidecar", "--name", name, "--listen", q.address(sidecarPort+i), "--data", q.path(name+"/quorate"),
+		"--service", "unix://"+socket, "--", q.self, serveCommand, q.path(name), "unix", socket)
+}
+
+func (q *quorate) servicePids(names ...string) (pids []int) {
+	for _, name := range names {
+		text, unread := os.ReadFile(q.path(name + "/pid"))
+		if pid, err := strconv.Atoi(string(text)); q.ok(cmp.Or(unread, err)) {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+func (q *quorate) memberPids(i int) []int {
+	return append(q.pids(nodes[i]), q.servicePids(nodes[i])...)
+}
+func (q *quorate) survivor(int) client { return q.router }
+
+// inSync returns the primary of a repository, and whether all replicas are healthy and up to date.
+func (q *quorate) inSync(supervisor string, repository int) (primary int, ok bool) {
+	dial := func(context.Context, string, string) (net.Conn, error) {
+		return net.Dial("unix", q.path(supervisor+".sock"))
+	}
+	api := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}, Timeout: 5 * time.Second}
+	response, err := api.Get("http://localhost/api/v1/explain?path=" + repositoryPath(repository))
+	if err != nil {
+		return 0, false
+	}
+	defer response.Body.Close()
+	var body struct {
+		Data struct {
+			Primary      string
+			Availability struct{ Copies int }
+			Replicas     []struct{ Verdict string }
+		}
+	}
+	ok = json.NewDecoder(response.Body).Decode(&body) == nil && body.Data.Availability.Copies == len(nodes)
+	for _, replica := range body.Data.Replicas {
+		ok = ok && replica.Verdict == "healthy"
+	}
+	primary = slices.Index(nodes, body.Data.Primary)
+	return max(primary, 0), ok && primary >= 0
+}
+
+func (q *quorate) settle() (primary int) {
+	// Downwards, to end with the repository that is written during faults.
+	for repository := manyCallers - 1; repository >= 0; repository-- {
+		q.wait(repositoryPath(repository)+" is in sync", func() (ok bool) {
+			primary, ok = q.inSync(supervisors[repository%len(supervisors)], repository)
+			return ok
+		})
+	}
+	return primary
+}
