@@ -135,6 +135,41 @@ groups:
           summary: "{{ $value }} replicas on {{ $labels.storage }} are outdated, and the catch-up queue has not shrunk for an hour."
           description: "Check the node: `quorate node {{ $labels.storage }}`. Attempts and errors: `quorate repo outdated`."
 
+      - alert: QuorateReplicaDiverged
+        # Every supervisor gets the reports of every sidecar.
+        expr: max by (job, virtual_storage, storage) (last_over_time(quorate_sidecar_diverged[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.storage }} differed from the others: a write is not deterministic, or data was changed."
+          description: "They are replaced. `quorate status` names repository and method."
+
+      - alert: QuorateReplicasLag
+        expr: max by (job, virtual_storage, storage) (last_over_time(quorate_sidecar_lag_writes[5m])) > 0
+        # Half of the default `--log-age`, after which they need snapshots.
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replicas lack {{ $value }} writes of repositories whose primary is {{ $labels.storage }}."
+          description: "Find the node that is slow or down: `quorate status`."
+
+      - alert: QuorateMovesStuck
+        expr: |
+          max by (job) (sum by (job, instance) (last_over_time(quorate_placement_moves[5m]))) > 0
+            and max by (job) (changes(quorate_placement_moves[30m])) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} replicas are to move, and that number does not change."
+          description: "See what they wait for: `quorate moves`."
+
+      - alert: QuorateReplicasUnplaced
+        expr: max by (job) (last_over_time(quorate_placement_unplaced_replicas[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "No node can take {{ $value }} replicas that must move."
+          description: "See whether nodes, zones or space are lacking: `quorate moves`."
+
       - alert: QuorateBulkFailoverSlow
         expr: max by (job, virtual_storage) (last_over_time(quorate_settling[5m])) > 0
         for: 10m

@@ -304,6 +304,27 @@ pub const SIDECAR_DIVERGED: Metric = Metric {
     labels: &["virtual_storage", "storage"],
     help: "Its replicas that differed from the others in the last hour, and needed a snapshot",
 };
+/// Moves of replicas.
+pub const PLACEMENT_MOVES: Metric = Metric {
+    name: "quorate_placement_moves",
+    kind: Kind::Gauge,
+    labels: &["state"],
+    help: "Moves of replicas in the cluster, by state: queued, started",
+};
+/// What those moves copy.
+pub const PLACEMENT_MOVE_BYTES: Metric = Metric {
+    name: "quorate_placement_move_bytes",
+    kind: Kind::Gauge,
+    labels: &["state"],
+    help: "The reported sizes of the replicas that those moves copy",
+};
+/// Replicas without a place.
+pub const PLACEMENT_UNPLACED: Metric = Metric {
+    name: "quorate_placement_unplaced_replicas",
+    kind: Kind::Gauge,
+    labels: &[],
+    help: "Replicas that must move and that no node can take, by this supervisor's last plan",
+};
 /// Transfers by outcome.
 pub const REPLICATIONS: Metric = Metric {
     name: "quorate_replications_total",
@@ -418,6 +439,9 @@ pub const ALL: &[&Metric] = &[
     &SIDECAR_IMPORTS,
     &SIDECAR_IMPORT_BYTES,
     &SIDECAR_DIVERGED,
+    &PLACEMENT_MOVES,
+    &PLACEMENT_MOVE_BYTES,
+    &PLACEMENT_UNPLACED,
     &STORE_OPERATION,
     &STORE_ERRORS,
     &ACTOR_RESTARTS,

@@ -1,11 +1,12 @@
-//! Log lines about stored nodes and moves.
+//! Log lines and metrics about stored nodes and moves.
 
+use super::{Meter, metrics};
 use crate::{
     rules::{
         ids::{NodeId, VirtualStorage},
         placement::Move,
     },
-    store::placement::NodeState,
+    store::placement::{MoveCount, NodeState},
 };
 use std::fmt::Display;
 use tracing::{debug, info, warn};
@@ -27,4 +28,17 @@ pub(crate) fn move_step_failed(planned: &Move, error: &dyn Display) {
 
 pub(crate) fn placement_failed(error: &impl Display) {
     warn!(%error, "moves are delayed");
+}
+
+impl Meter {
+    pub(crate) fn placement(&self, moves: &[MoveCount], unplaced: u64) {
+        let Some(to) = self.recorder() else { return };
+        for (state, has_started) in [("queued", false), ("started", true)] {
+            let counts = moves.iter().filter(|count| count.has_started == has_started);
+            let (moves, bytes) = counts.fold((0.0, 0.0), |sum, of| (sum.0 + of.moves as f64, sum.1 + of.bytes as f64));
+            to.set(&metrics::PLACEMENT_MOVES, &[state], moves);
+            to.set(&metrics::PLACEMENT_MOVE_BYTES, &[state], bytes);
+        }
+        to.set(&metrics::PLACEMENT_UNPLACED, &[], unplaced as f64);
+    }
 }

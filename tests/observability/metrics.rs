@@ -126,7 +126,8 @@ async fn nothing_is_missing(profile: Profile) {
     // They need a router or sidecars, whose tests check them.
     all.retain(|name| !name.starts_with("quorate_routed_") && !name.starts_with("quorate_sidecar_"));
     if profile == Profile::Praefect {
-        // Profile `praefect` has no caches, no change feed, no bulk failover and no penalties.
+        // Profile `praefect` has no caches, no change feed, no bulk failover, no penalties and no moves.
+        all.retain(|name| !name.starts_with("quorate_placement_"));
         for metric in [
             &m::LISTENER_RECONNECTS,
             &m::BULK_FAILOVERS,
@@ -510,4 +511,25 @@ async fn a_reload_removes_all_gauges_of_a_removed_node_with_strategy_per_reposit
 #[actix::test]
 async fn a_reload_removes_all_gauges_of_a_removed_node_with_strategy_sql() {
     nothing_is_told_of_a_removed_node(ElectionStrategy::Sql).await;
+}
+
+#[actix::test]
+async fn a_move_is_counted_until_it_is_cancelled() {
+    let (world, recording) = metered(Profile::Default);
+    let one = world.assemble(world.config("s1")).await.unwrap();
+    world.repository("a", &["g1", "g2", "g3"]).await;
+    let (of, added) = ("v".parse().unwrap(), NodeId::new("v".parse().unwrap(), storage("g4")));
+    one.primary(&path("a")).await.unwrap();
+    one.replication_factor_set(&path("a"), 3).await.unwrap();
+    one.add_node(&added, "tcp://g4:1", None).await.unwrap();
+    verdict(&one, "g4", Verdict::Healthy).await;
+    let mut planned = one.plan_move(&path("a"), &storage("g3"), &storage("g4")).await.unwrap();
+    planned.bytes = 700;
+    one.start_moves(&of, &[planned]).await.unwrap();
+    let values =
+        |state| [&m::PLACEMENT_MOVES, &m::PLACEMENT_MOVE_BYTES].map(|metric| recording.value(metric, &[state]));
+    wait::until("it is counted", LIMIT, || values("queued") == [Some(1.0), Some(700.0)]).await;
+    assert_eq!(values("started"), [Some(0.0); 2]);
+    one.cancel_moves().await.unwrap();
+    wait::until("it is gone", LIMIT, || values("queued") == [Some(0.0); 2]).await;
 }

@@ -117,3 +117,25 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuorateRepositoriesReadableOnly",severity="critical"}', value: 1}
           - {labels: '{alertname="QuorateRepositoriesUnderReplicated",severity="warning"}', value: 1}
+
+  - name: lasting lag, divergence and stuck moves alert, while a short lag and moves that proceed do not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_sidecar_lag_writes{job="bad",instance="s1",virtual_storage="default",storage="g1"}', values: 0x10 5+5x100}
+      - {series: 'quorate_sidecar_diverged{job="bad",instance="s1",virtual_storage="default",storage="g1"}', values: 0x88 1x20}
+      - {series: 'quorate_sidecar_diverged{job="bad",instance="s2",virtual_storage="default",storage="g1"}', values: 0x88 1x20}
+      - {series: 'quorate_placement_moves{job="bad",instance="s1",state="started"}', values: 0x10 3x100}
+      - {series: 'quorate_placement_unplaced_replicas{job="bad",instance="s1"}', values: 0x10 3x100}
+      - {series: 'quorate_sidecar_lag_writes{job="good",instance="s1",virtual_storage="default",storage="g1"}', values: 0x80 5x30}
+      - {series: 'quorate_sidecar_diverged{job="good",instance="s1",virtual_storage="default",storage="g1"}', values: 0x110}
+      - {series: 'quorate_placement_moves{job="good",instance="s1",state="started"}', values: 64x110}
+      - {series: 'quorate_placement_moves{job="good",instance="s1",state="queued"}', values: 900-1x110}
+      - {series: 'quorate_placement_moves{job="idle",instance="s1",state="queued"}', values: 0x110}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing",job!=""})
+        eval_time: 90m
+        exp_samples:
+          - {labels: '{alertname="QuorateReplicaDiverged",job="bad"}', value: 1}
+          - {labels: '{alertname="QuorateReplicasLag",job="bad"}', value: 1}
+          - {labels: '{alertname="QuorateMovesStuck",job="bad"}', value: 1}
+          - {labels: '{alertname="QuorateReplicasUnplaced",job="bad"}', value: 1}

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const FUNCTIONS: &[&str] = &[
     "absent",
     "avg",
+    "changes",
     "clamp_max",
     "clamp_min",
     "count",

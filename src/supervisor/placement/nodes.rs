@@ -178,6 +178,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             let changed = records.nodes.iter().filter(|(node, stored)| known.get(*node) != Some(*stored));
             changed.for_each(|(node, stored)| telemetry::stored_node_changed(node, stored.state));
         }
+        self.inner
+            .meter
+            .placement(&records.moves, placement.unplaced.borrow().values().map(|plan| plan.unplaced).sum());
         placement.records.send_if_modified(|known| std::mem::replace(known, records.clone()) != records);
         Ok(records)
     }
@@ -188,6 +191,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if self.placement_store().is_err() {
             return;
         }
+        self.inner.meter.placement(&self.inner.placement.records.borrow().moves, 0);
         let (weak, ended, mut consensus) = (self.downgrade(), self.until_ended(), self.consensus());
         let (mut settings, down_since) =
             (self.inner.shared.settings.subscribe(), self.inner.placement.down_since.clone());
