@@ -33,6 +33,8 @@
 
 pub mod access;
 mod api;
+#[doc(hidden)] // Shared with the command line.
+pub mod checksum;
 pub mod direct;
 mod explain;
 pub mod model;

@@ -7,7 +7,7 @@ use crate::{
     mailbox::{Event, Mailbox, Notice, random},
     payload::Payload,
     protocol::{Call, CallId, Durable, Effect, Input, Lag, Message, Replica, Request, RequestKind, Route, Suspended},
-    service,
+    service::{self, succeeds},
     snapshot::{self, Fetched},
     store::{self, Head, Store, Trim},
 };
@@ -97,19 +97,6 @@ pub(crate) async fn run(
         drop(driver);
     };
     tokio::join!(refuse, retire);
-}
-
-/// Runs an import or a removal, and logs its error.
-async fn succeeds(shared: &Shared, path: &str, what: &str, work: impl Future<Output = io::Result<()>>) -> bool {
-    // A transfer breaks off at the first timeout, and the service then gets the time of a write.
-    let limit = shared.options.import_timeout.saturating_add(shared.options.write_timeout);
-    let done = service::to_its_end(shared, &format!("the {what} of {path}"), limit, work).await;
-    shared.findings.clear(path, &shared.name, Kind::Importing);
-    match &done {
-        Ok(()) => shared.findings.clear(path, &shared.name, Kind::Failing),
-        Err(error) => shared.findings.set(path, &shared.name, Condition::Failing(format!("{what}: {error}"))),
-    }
-    done.inspect_err(|error| tracing::warn!(%error, path, "the {what} has failed")).is_ok()
 }
 
 impl Driver {

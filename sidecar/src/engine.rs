@@ -84,6 +84,9 @@ pub enum Error {
     /// The replicas or the database have not confirmed it within `write_timeout`. A write may have been applied.
     #[error("too few replicas have confirmed the call in time")]
     Unconfirmed,
+    /// No write quorum has confirmed the primary before a restore. It had no effect.
+    #[error("no write quorum confirms it as the primary")]
+    NoQuorum,
     /// The log's disk has failed. A write may have been applied.
     #[error("the log cannot be written or read: {0}")]
     Log(Arc<io::Error>),
@@ -145,7 +148,7 @@ impl Shared {
         self.repositories.mailbox(self, path).call(call)
     }
 
-    async fn logged(
+    pub(crate) async fn logged(
         self: &Arc<Self>,
         path: &str,
         route: Route,
@@ -181,7 +184,7 @@ impl Shared {
 ///
 /// A repository is named by its path. Calls have no deadlines of their own: drop their futures.
 pub struct Engine {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     _is_open: watch::Sender<()>,
 }
 

@@ -13,7 +13,7 @@
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
 //! | `store` | the logs and request tables on disk, and their expiry |
 //! | `link`, `wire`, `throttle` | streams between engines, their format and their rate |
-//! | `snapshot` | whole repositories: export, import and transfer |
+//! | `snapshot` | whole repositories: export, import, transfer and backups |
 //! | `findings` | lag, imports and divergence, for operators |
 
 #![forbid(unsafe_code)]

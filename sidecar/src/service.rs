@@ -5,6 +5,7 @@ use crate::{
     findings::Kind,
     payload::{Body, Incomplete, Payload},
     protocol::Executed,
+    snapshot::backup,
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
@@ -68,6 +69,24 @@ pub(crate) async fn to_its_end<T>(shared: &Shared, what: &str, limit: Duration, 
     ended
 }
 
+/// Runs an import or a removal, and logs its error.
+pub(crate) async fn succeeds(
+    shared: &Shared,
+    path: &str,
+    what: &str,
+    work: impl Future<Output = io::Result<()>>,
+) -> bool {
+    // A transfer breaks off at the first timeout, and the service then gets the time of a write.
+    let limit = shared.options.import_timeout.saturating_add(shared.options.write_timeout);
+    let done = to_its_end(shared, &format!("the {what} of {path}"), limit, work).await;
+    shared.findings.clear(path, &shared.name, Kind::Importing);
+    match &done {
+        Ok(()) => shared.findings.clear(path, &shared.name, Kind::Failing),
+        Err(error) => shared.findings.set(path, &shared.name, Condition::Failing(format!("{what}: {error}"))),
+    }
+    done.inspect_err(|error| tracing::warn!(%error, path, "the {what} has failed")).is_ok()
+}
+
 /// The method of an entry that changes nothing, and whose result is the digest of the repository. No URI has such a path.
 pub(crate) const VERIFY: &str = "<verify>";
 
@@ -84,6 +103,8 @@ async fn digest(shared: &Shared, path: &str) -> Executed<Payload> {
 pub(crate) async fn execute(shared: &Shared, path: &str, write: &Payload, is_replay: bool) -> Executed<Payload> {
     if write.method == VERIFY {
         return digest(shared, path).await;
+    } else if write.method == backup::RESTORE {
+        return backup::execute(shared, path, write).await;
     }
     let (Ok(uri), Some(mut service)) = (write.method.parse(), ready(shared).await) else { return Executed::NotSent };
     let mut request = Request::new(write.body());

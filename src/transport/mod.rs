@@ -40,7 +40,7 @@ use crate::{
             prober::Via,
         },
         ids::NodeId,
-        sidecar::{FromSidecar, ToSidecar},
+        sidecar::{BackupCall, FromSidecar, ToSidecar},
     },
     support::causes::Causes,
 };
@@ -301,6 +301,17 @@ pub trait Transport: Send + Sync + 'static {
     fn announce<'a>(&'a self, connection: &'a Self::Connection, primary: &'a Primary) -> BoxFuture<'a, ()> {
         let _ = (connection, primary);
         Box::pin(std::future::ready(()))
+    }
+    /// Sends a call and its chunks to a sidecar. Default: it ends at once.
+    #[doc(hidden)]
+    fn backup(
+        &self,
+        connection: &Self::Connection,
+        call: &BackupCall,
+        chunks: BoxStream<'static, Vec<u8>>,
+    ) -> BoxStream<'static, Result<Vec<u8>, String>> {
+        let _ = (connection, call, chunks);
+        Box::pin(futures_util::stream::empty())
     }
     /// Opens the control stream of a sidecar. Default: it ends at once.
     #[doc(hidden)]

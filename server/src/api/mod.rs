@@ -15,6 +15,7 @@ mod overview;
 mod page;
 mod refusal;
 mod repositories;
+mod snapshots;
 pub(crate) mod target;
 
 pub use openapi::describe;
@@ -163,6 +164,9 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
                     .route(get().to(copies::list::<C>))
                     .route(web::post().to(copies::record::<C>))
                     .default_service(web::to(refusal::wrong_method)),
+            )
+            .service(
+                at("/snapshot", web::get().to(snapshots::backup::<C>)).route(web::put().to(snapshots::restore::<C>)),
             )
             .configure(crate::operations::routes::<C>)
             .service(at("/events", web::get().to(events::stream::<C>)))

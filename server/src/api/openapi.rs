@@ -154,6 +154,9 @@ const fn text(name: &'static str, does: &'static str) -> Parameter {
     Parameter { name, kind: Kind::Text, does }
 }
 
+/// In place of a schema.
+const BYTES: &str = "application/octet-stream";
+
 const REPOSITORY: &[Parameter] = &[
     Parameter { name: "id", kind: Kind::RepositoryId, does: "the repository's id" },
     text("path", "its path, instead of the id"),
@@ -231,5 +234,7 @@ const ROUTES: &[Route] = &[
     Route { method: "post", path: "/api/v1/zones", operation: "changeZone", does: "Says in which zone a node is, or drains all nodes of a zone. Planned, carried out and retried like an operation. Needs the role `operator`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("ZoneRequest"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "post", path: "/api/v1/placement", operation: "changePlacement", does: "Adds, decommissions or removes a node, moves replicas, or erases a repository. Planned, carried out and retried like an operation; the moves follow. Needs the role `operator`, or `admin`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("PlacementRequest"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "get", path: "/api/v1/moves", operation: "getMoves", does: "What each node holds, which replicas move, and what is stuck", parameters: &[], body: None, answer: one("PlacementAnswer", "Placement"), errors: DATABASE },
+    Route { method: "get", path: "/api/v1/snapshot", operation: "backUpRepository", does: "The service's export of a repository behind sidecars, followed by the 32 bytes of its SHA-256. Check them: a later error only cuts the body off. Needs the role `admin`", parameters: REPOSITORY, body: None, answer: one(BYTES, BYTES), errors: &[400, 401, 403, 404, 409, 429, 503] },
+    Route { method: "put", path: "/api/v1/snapshot", operation: "restoreRepository", does: "Replaces a repository's data by such a snapshot, and adds the repository if it is missing. After 504 the outcome is unknown; after other errors the data is unchanged. Needs the role `admin`", parameters: &[text("path", "the repository's path; required"), text("virtual_storage", "only needed if there are several"), text("reason", "why, for the history; required"), Parameter { name: "dry_run", kind: Kind::Boolean, does: "only check the parameters" }], body: Some(BYTES), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "get", path: "/api/v1/events", operation: "streamEvents", does: "Server-sent events of type `overview`: the current state, then a new one at least every second", parameters: &[], body: None, answer: one("OverviewAnswer", "Overview"), errors: &[401, 429] },
 ];

@@ -41,7 +41,7 @@ pub(super) async fn start<C: Clone + Send + Sync + 'static, R: Request>(
         return Ok(api.answer(Source::Database, Duration::ZERO, planned.plan));
     }
     if needed == Role::Admin && wanted.terms().reason.is_none_or(|reason| reason.trim().is_empty()) {
-        return Err(Refusal::invalid("`reason` is missing: say why, for the history"));
+        return Err(Refusal::no_reason());
     }
     // Without an id a repeated request would act again.
     let id = request.headers().get("Idempotency-Key").and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();

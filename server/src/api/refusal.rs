@@ -77,6 +77,13 @@ impl Refusal {
     pub(crate) fn unavailable(error: impl Into<String>) -> Refusal {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", error, true)
     }
+    pub(crate) fn no_reason() -> Refusal {
+        Self::invalid("`reason` is missing: say why, for the history")
+    }
+    /// A change that may have been made, and is not idempotent.
+    pub(crate) fn unknown(error: impl fmt::Display) -> Refusal {
+        Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", error.to_string(), false)
+    }
     pub(crate) fn busy() -> Refusal {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "busy", "too many requests read the database", true)
     }

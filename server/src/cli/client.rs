@@ -5,7 +5,7 @@ use super::{
     print::note,
 };
 use base64::{Engine, prelude::BASE64_STANDARD as STANDARD};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::{
     Request, Response, StatusCode,
     body::{Bytes, Incoming},
@@ -34,7 +34,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpStream, UnixStream},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_rustls::TlsConnector;
 
@@ -69,6 +69,8 @@ pub(crate) struct Connection {
     #[arg(long, global = true, default_value_t = 3.0, value_name = "SECONDS")]
     timeout: f64,
 }
+
+pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
@@ -164,10 +166,11 @@ impl Client {
             let share = if others == 0 { left } else { NEXT_AFTER.min(left / (others + 1)) };
             let until = Instant::now() + share;
             let path = format!("/api/v1/{path}");
-            let mut sent = pin!(self.send(server, (method, &path), body.clone(), key));
+            let body = Body::new(Full::new(body.clone()).map_err(|never| match never {}));
+            let mut sent = pin!(self.send(server, (method, &path), body, key));
             let mut answer = timeout_at(until, &mut sent).await;
             // A slow answer would be as slow elsewhere.
-            if answer.is_err() && others > 0 && self.is_alive(server).await {
+            if answer.is_err() && others > 0 && self.is_alive(server, ALIVE_WITHIN).await {
                 answer = timeout_at(deadline, sent).await;
             }
             let server = without_credentials(server);
@@ -189,8 +192,31 @@ impl Client {
         Err(Trouble::new(Exit::Unreachable, text))
     }
 
-    async fn is_alive(&self, server: &str) -> bool {
-        let answer = timeout(ALIVE_WITHIN, self.send(server, ("GET", "/livez"), Bytes::new(), "")).await;
+    /// Sends or fetches a snapshot at the supervisor that answered last. That has the deadlines, so this waits as long as it lives.
+    /// Without its verdict, the error is [`Exit::Unknown`].
+    pub(crate) async fn transfer(&self, method: &str, path: &str, body: Body) -> Result<Incoming, Trouble> {
+        let (server, path) = (&self.servers[self.last.load(Ordering::Relaxed)], format!("/api/v1/{path}"));
+        let silent = async {
+            sleep(SILENCE).await;
+            while self.is_alive(server, SILENCE).await {
+                sleep(SILENCE).await;
+            }
+        };
+        let response = tokio::select! {
+            response = self.send(server, (method, &path), body, "") => response,
+            () = silent => Err("it does not answer".into()),
+        };
+        let response = response
+            .map_err(|error| Trouble::new(Exit::Unknown, format!("{}: {error}", without_credentials(server))))?;
+        let is_server_error = response.status().is_server_error();
+        match accepted(response, self.limit).await {
+            Err(why) if is_server_error && !why.retryable => Err(Trouble::new(Exit::Unknown, why.text)),
+            response => response.map(Response::into_body),
+        }
+    }
+
+    async fn is_alive(&self, server: &str, within: Duration) -> bool {
+        let answer = timeout(within, self.send(server, ("GET", "/livez"), Body::default(), "")).await;
         answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.status().is_success()))
     }
 
@@ -198,18 +224,18 @@ impl Client {
         &self,
         server: &str,
         (method, path): (&str, &str),
-        body: Bytes,
+        body: Body,
         key: &str,
     ) -> Result<Response<Incoming>, Box<dyn std::error::Error + Send + Sync>> {
         let Connected { io, host, prefix, proxy } = connect(server, self.identity.as_ref()).await?;
         let is_socket = !server.starts_with("http");
         let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await?;
         tokio::spawn(connection);
-        let mut request = Request::builder()
-            .method(method)
-            .uri(format!("{prefix}{path}"))
-            .header(header::HOST, host)
-            .header(header::CONTENT_TYPE, "application/json");
+        let mut request =
+            Request::builder().method(method).uri(format!("{prefix}{path}")).header(header::HOST, host).header(
+                header::CONTENT_TYPE,
+                if method == "PUT" { "application/octet-stream" } else { "application/json" },
+            );
         request = match (&self.token, proxy) {
             (None, None) => request,
             (Some(token), None) => request.header(header::AUTHORIZATION, format!("Bearer {token}")),
@@ -227,7 +253,7 @@ impl Client {
         {
             request = request.header(SUDO_USER_HEADER, person);
         }
-        Ok(sender.send_request(request.body(Full::new(body))?).await?)
+        Ok(sender.send_request(request.body(body)?).await?)
     }
 }
 

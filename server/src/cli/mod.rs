@@ -1,6 +1,7 @@
 //! What the commands share: the client of the API, output, exit codes, and common arguments.
 
 mod arguments;
+pub(crate) mod backup;
 pub(crate) mod change;
 pub(crate) mod client;
 mod exit;

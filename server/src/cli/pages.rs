@@ -26,6 +26,14 @@ pub(crate) async fn virtual_storages(client: &Client, node: Option<&String>) -> 
     Ok(nodes.filter(|one| node.is_none_or(|node| one.storage == *node)).map(|one| one.virtual_storage).collect())
 }
 
+/// This virtual storage, or all.
+pub(crate) async fn selected(client: &Client, only: Option<&String>) -> Result<BTreeSet<String>, Trouble> {
+    match only {
+        Some(only) => Ok([only.clone()].into()),
+        None => virtual_storages(client, None).await,
+    }
+}
+
 /// Prints what a request lists in each virtual storage, and returns the number of entries. `limit`: `None` if the request takes none.
 pub(crate) async fn print<T: Serialize + DeserializeOwned>(
     client: &Client,
@@ -71,10 +79,7 @@ pub(crate) async fn repositories(
     only: Option<&String>,
     limit: Option<usize>,
 ) -> Result<usize, Trouble> {
-    let within = match only {
-        Some(only) => [only.clone()].into(),
-        None => virtual_storages(client, None).await?,
-    };
+    let within = selected(client, only).await?;
     let rows = |page: &[FullRepository]| Rows {
         header: vec!["REPOSITORY", "STATE", "PRIMARY", "UP TO DATE", "HEALTHY", "OUTDATED", "NOTES"],
         rows: page.iter().map(row).collect(),

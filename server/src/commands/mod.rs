@@ -142,7 +142,7 @@ commands! {
 }
 
 group! {
-    /// Records of repositories. Only `resync`, `move`, `remove-replica` and `remove --data` touch files
+    /// Records of repositories. Only `restore`, `resync`, `move`, `remove-replica` and `remove --data` change files
     Repo, RepoCommand:
     repo::add => Add,
     repo::rename => Rename,
@@ -150,6 +150,8 @@ group! {
     repo::list => List,
     repo::outdated => Outdated,
     repo::copied => Copied,
+    repo::backup => Backup,
+    repo::restore => Restore,
     repo::resync => Resync,
     repo::move_replica => Move,
     repo::remove_replica => RemoveReplica,

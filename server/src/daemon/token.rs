@@ -5,7 +5,7 @@ use aws_lc_rs::{
     digest::{SHA256, digest},
     rand,
 };
-use quorate_server::Caller;
+use quorate_server::{Caller, checksum::hex};
 
 /// A new token, and its hash for the configuration.
 pub(crate) fn create() -> Result<(String, String), String> {
@@ -23,10 +23,6 @@ fn hash(token: &str) -> String {
 /// The hash of a certificate in its binary form, as `openssl x509 -fingerprint -sha256` shows it without colons.
 pub(crate) fn fingerprint(certificate: &[u8]) -> String {
     hex(digest(&SHA256, certificate).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Who has this token. Comparing hashes tells nothing about the token.

@@ -72,6 +72,7 @@ pub(crate) fn record(of: &quorate::store::Operation) -> Option<OperationRecord> 
     let result = match of.result.as_deref().and_then(|result| serde_json::from_str::<Stored>(result).ok()) {
         Some(Stored::Done(report)) if !report.changes => return None,
         Some(Stored::Done(report)) => Some(report.text),
+        Some(Stored::Refused(504, error)) => Some(format!("outcome unknown: {error}")),
         Some(Stored::Refused(_, error)) => Some(format!("refused: {error}")),
         None => None,
     };

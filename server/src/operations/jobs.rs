@@ -176,12 +176,17 @@ async fn carry_out<C: Clone + Send + Sync + 'static>(
         Err(refusal) if refusal.is_retryable() => return ended,
         Err(refusal) => Stored::Refused(refusal.status_code().as_u16(), refusal.to_string()),
     };
-    let stored = serde_json::to_string(&stored).map_err(Refusal::invalid)?;
-    if let Err(error) = supervisor.operation_end(id, &stored).await {
-        // It was done. Repeated, it finds that.
-        tracing::warn!(%error, operation = id, "the result of an operation cannot be recorded");
-    }
+    stored.record(&supervisor, id).await;
     ended
+}
+
+impl Stored {
+    /// The operation has ended, even if this fails.
+    pub(crate) async fn record<C: Clone + Send + Sync + 'static>(&self, at: &Supervisor<C>, id: &str) {
+        if let Err(error) = at.operation_end(id, &serde_json::to_string(self).unwrap_or_default()).await {
+            tracing::warn!(%error, operation = id, "the result of an operation cannot be recorded");
+        }
+    }
 }
 
 /// Records that an operation is not tried any more. Until that succeeds, other supervisors believe that it goes on.

@@ -1,5 +1,6 @@
 //! The program as a process: signals, exit codes, sockets, tokens.
 
+mod backups;
 mod copies;
 mod daily;
 mod drills;

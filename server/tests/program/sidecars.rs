@@ -54,7 +54,7 @@ impl Client {
         self.runtime.block_on(self.blobs.clone().put(Client::request(blob, metadata))).map(drop)
     }
 
-    fn get(&self, key: &str, metadata: &[(&'static str, &str)]) -> Result<(), Status> {
+    pub(crate) fn get(&self, key: &str, metadata: &[(&'static str, &str)]) -> Result<(), Status> {
         let request = Client::request(GetRequest { key: format!("<{key}>") }, metadata);
         self.runtime.block_on(self.blobs.clone().get(request)).map(drop)
     }

@@ -31,7 +31,7 @@ const REQUEST_ID_KEY: &str = "quorate-request-id";
 const OF_SERVICES: [&str; 3] = [PATH_KEY, REPOSITORY_KEY, REQUEST_ID_KEY];
 
 /// A call without a response from the service.
-struct Ended(Outcome, Status);
+pub(super) struct Ended(pub(super) Outcome, pub(super) Status);
 
 impl Ended {
     fn new(outcome: Outcome, code: Code, why: impl Into<String>) -> Self {
@@ -42,7 +42,7 @@ impl Ended {
         Self::new(Outcome::Invalid, Code::FailedPrecondition, why)
     }
 
-    fn of(error: Error, presented: &Claim) -> Self {
+    pub(super) fn of(error: Error, presented: &Claim) -> Self {
         let unavailable = |outcome, why: &str| Self::new(outcome, Code::Unavailable, why);
         match error {
             Error::Refused(Refusal::Fenced(Claim { repository, epoch: current, primary: Some(primary) }))
@@ -64,6 +64,7 @@ impl Ended {
             ),
             Error::TooLarge(_) => Self::new(Outcome::Invalid, Code::ResourceExhausted, error.to_string()),
             Error::Incomplete(_) => Self::invalid(error.to_string()),
+            Error::NoQuorum => unavailable(Outcome::Refused, &error.to_string()),
             Error::Service(_) => unavailable(Outcome::Crashed, &error.to_string()),
             Error::Unconfirmed | Error::Log(_) => unavailable(Outcome::Interrupted, &error.to_string()),
         }

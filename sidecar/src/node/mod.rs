@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `calls` | a router's call to the engine, and the result back |
 //! | `control` | the supervisors' control streams |
+//! | `backup` | their calls for backups and restores |
 //! | `peers` | streams to other sidecars |
 //! | `membership` | which node of which cluster this is, and its epoch log |
 //! | `health` | whether the node serves |
 //! | `usage` | how full the node is |
 //! | `upstream` | connections to a service in another process |
 
+mod backup;
 mod calls;
 mod control;
 mod health;
@@ -39,7 +41,10 @@ use quorate::{
     config::Secret,
     fencing::{EpochStore, FenceLayer, FenceServer},
     node::require_token,
-    rules::{ids::Storage, sidecar::ToSidecar},
+    rules::{
+        ids::Storage,
+        sidecar::{BackupCall, ToSidecar},
+    },
     transport::{DialOptions, grpc::Network},
 };
 use std::{
@@ -187,7 +192,8 @@ impl Sidecar {
         }));
         let snapshots = snapshots.unwrap_or_else(|| Arc::new(Methods::new(own.clone())));
         let membership = Arc::new(Membership::open(name.clone(), &directory, epochs, Arc::clone(&health))?);
-        let fence = FenceLayer::new(name.clone(), membership.store()).exempt(ToSidecar::METHOD).exempt(peers::METHOD);
+        let fence = FenceLayer::new(name.clone(), membership.store());
+        let fence = [ToSidecar::METHOD, BackupCall::METHOD, peers::METHOD].into_iter().fold(fence, FenceLayer::exempt);
         let fence = token.iter().fold(fence, require_token);
         let ((supervisors, requests), suspicious) = (mpsc::channel(REQUESTS_MAX), Arc::clone(&health));
         let service = plain.clone().map_err(move |error| {
@@ -290,6 +296,8 @@ async fn respond(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBo
         response
     } else if method == ToSidecar::METHOD {
         control::accept(node, request).await
+    } else if method == BackupCall::METHOD {
+        backup::accept(node, request).await
     } else if method == peers::METHOD {
         peers::accept(node, request).await
     } else if method.starts_with("/grpc.health.v1.Health/") {

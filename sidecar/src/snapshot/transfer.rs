@@ -21,7 +21,7 @@ use tokio::{
 };
 
 /// How long writes may pause for the first byte of an export.
-const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum number of snapshots that a node sends at a time, and that it receives.
 pub(crate) const TRANSFERS_MAX: usize = 32;
 /// The number of rows that are read from the store at a time.

@@ -1,5 +1,6 @@
 //! The engine with real disks, tasks and streams. `tests/schedules` tests the protocol's decisions.
 
+mod backups;
 mod cluster;
 mod commands;
 

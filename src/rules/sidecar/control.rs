@@ -3,7 +3,7 @@
 use super::{Claim, Report, Route, State};
 use crate::rules::{
     epoch::Generation,
-    ids::{ClusterId, RepositoryId, Storage, VirtualStorage},
+    ids::{ClusterId, EpochLogId, RepositoryId, Storage, VirtualStorage},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -147,4 +147,23 @@ pub enum Reply {
     InSync(Generation, BTreeSet<Storage>),
     /// The database has refused the request, or did not respond.
     Failed,
+}
+
+/// The first message of a call beside the control stream, by which a primary sends or takes an export. Its chunks end with an empty
+/// message. A restore has one response: empty if it is confirmed, or why it had no effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupCall {
+    /// The primary's recorded epoch log, so that neither another node nor an empty disk responds.
+    pub log: EpochLogId,
+    /// The repository's path.
+    pub path: String,
+    /// As in a router's call.
+    pub route: Route,
+    /// Whether an export follows.
+    pub restores: bool,
+}
+
+impl BackupCall {
+    /// The gRPC method.
+    pub const METHOD: &str = "/quorate.node.v1.Sidecar/Backup";
 }

@@ -4,7 +4,7 @@
 mod control;
 mod report;
 
-pub use control::{Command, FromSidecar, Hello, Order, Reply, Request, RequestKind, ToSidecar};
+pub use control::{BackupCall, Command, FromSidecar, Hello, Order, Reply, Request, RequestKind, ToSidecar};
 pub use report::{Condition, Finding, Report, Totals, Usage};
 
 use super::{

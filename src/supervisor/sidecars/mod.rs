@@ -3,6 +3,7 @@
 //! A node is a sidecar if its recorded epoch log says so. `streams` keeps a control stream open to each, and `requests` does in the
 //! database what their primaries ask for. This file has what the supervisor itself asks of them.
 
+mod backup;
 mod requests;
 mod streams;
 

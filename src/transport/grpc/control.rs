@@ -1,8 +1,11 @@
-//! The supervisor's end of a sidecar's control stream.
+//! The supervisor's end of its streams to a sidecar.
 
 use super::{BytesCodec, Connection, codec};
-use crate::rules::sidecar::{FromSidecar, ToSidecar};
-use futures_util::{Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream::BoxStream};
+use crate::rules::sidecar::{BackupCall, FromSidecar, ToSidecar};
+use futures_util::{
+    Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _,
+    stream::{self, BoxStream},
+};
 use http::uri::PathAndQuery;
 use prost::bytes::Bytes;
 use std::{
@@ -15,23 +18,45 @@ pub(super) fn open(
     connection: Connection,
     messages: BoxStream<'static, ToSidecar>,
 ) -> BoxStream<'static, Result<FromSidecar, String>> {
-    let responses = async move {
-        let (mut client, method) = (codec::client(connection), PathAndQuery::from_static(ToSidecar::METHOD));
-        client.ready().await?;
-        Ok::<_, Status>(client.streaming(Request::new(Encoded(messages)), method, BytesCodec).await?.into_inner())
+    let decoded = |message: Result<Bytes, String>| {
+        serde_json::from_slice(&message?)
+            .map_err(|error| format!("it has another version than this supervisor: {error}"))
     };
-    let decoded = |message: Result<Bytes, Status>| {
-        let unreadable = |error| format!("it has another version than this supervisor: {error}");
-        serde_json::from_slice(&message.map_err(|status| status.message().to_owned())?).map_err(unreadable)
-    };
-    responses.try_flatten_stream().into_stream().map(decoded).boxed()
+    call(connection, ToSidecar::METHOD, messages.map(|message| json(&message)).boxed()).map(decoded).boxed()
 }
 
-struct Encoded(BoxStream<'static, ToSidecar>);
+pub(super) fn backup(
+    connection: Connection,
+    first: &BackupCall,
+    chunks: BoxStream<'static, Vec<u8>>,
+) -> BoxStream<'static, Result<Vec<u8>, String>> {
+    call(connection, BackupCall::METHOD, stream::iter([json(first)]).chain(chunks).boxed()).map_ok(Vec::from).boxed()
+}
 
-impl Stream for Encoded {
+/// Cannot fail: all keys are text.
+fn json(message: &impl serde::Serialize) -> Vec<u8> {
+    serde_json::to_vec(message).unwrap_or_default()
+}
+
+fn call(
+    connection: Connection,
+    method: &'static str,
+    messages: BoxStream<'static, Vec<u8>>,
+) -> BoxStream<'static, Result<Bytes, String>> {
+    let request = Request::new(Messages(messages));
+    let responses = async move {
+        let mut client = codec::client(connection);
+        client.ready().await?;
+        Ok::<_, Status>(client.streaming(request, PathAndQuery::from_static(method), BytesCodec).await?.into_inner())
+    };
+    responses.try_flatten_stream().map_err(|status| status.message().to_owned()).boxed()
+}
+
+struct Messages(BoxStream<'static, Vec<u8>>);
+
+impl Stream for Messages {
     type Item = Bytes;
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        self.0.poll_next_unpin(context).map(|message| serde_json::to_vec(&message?).ok().map(Bytes::from))
+        self.0.poll_next_unpin(context).map(|message| message.map(Bytes::from))
     }
 }

@@ -73,7 +73,7 @@ use crate::{
     rules::{
         election::Primary,
         epoch::Generation,
-        sidecar::{FromSidecar, ToSidecar},
+        sidecar::{BackupCall, FromSidecar, ToSidecar},
     },
 };
 use advertised::AdvertisedByAddress;
@@ -341,6 +341,15 @@ impl Transport for GrpcTransport {
     fn announce<'a>(&'a self, connection: &'a NodeChannel, primary: &'a Primary) -> BoxFuture<'a, ()> {
         let node = (primary.storage.clone(), connection.get_ref().clone());
         Box::pin(async move { drop(fencing::announce(primary, [node], fencing::AnnounceOptions::default()).await) })
+    }
+
+    fn backup(
+        &self,
+        connection: &NodeChannel,
+        call: &BackupCall,
+        chunks: BoxStream<'static, Vec<u8>>,
+    ) -> BoxStream<'static, Result<Vec<u8>, String>> {
+        control::backup(connection.get_ref().clone().surviving(), call, chunks)
     }
 
     fn control(

@@ -1,6 +1,6 @@
 //! The description of the API for programs, in the format OpenAPI 3.1.
 
-use super::{Kind, Parameter, ROUTES, Route, schemas};
+use super::{BYTES, Kind, Parameter, ROUTES, Route, schemas};
 use serde_json::{Value, json};
 
 /// The types with one kind for each operation.
@@ -80,12 +80,19 @@ fn answer(route: &Route) -> Value {
     })
 }
 
+fn body_of(name: &str) -> Value {
+    match name {
+        BYTES => json!({ BYTES: { "schema": { "type": "string", "format": "binary" } } }),
+        _ => json!({ "application/json": { "schema": reference(name) } }),
+    }
+}
+
 fn operation(route: &Route) -> Value {
     let content = if route.operation.starts_with("stream") {
         let does = format!("Events whose `data` is the JSON of `{}`. The stream does not end", route.answer.name);
         json!({ "text/event-stream": { "schema": { "type": "string", "description": does } } })
     } else {
-        json!({ "application/json": { "schema": reference(route.answer.name) } })
+        body_of(route.answer.name)
     };
     let mut responses = json!({ "200": { "description": "The response", "content": content } });
     for status in route.errors {
@@ -99,8 +106,7 @@ fn operation(route: &Route) -> Value {
         "responses": responses,
     });
     if let Some(body) = route.body {
-        operation["requestBody"] =
-            json!({ "required": true, "content": { "application/json": { "schema": reference(body) } } });
+        operation["requestBody"] = json!({ "required": true, "content": body_of(body) });
     }
     operation
 }

@@ -48,6 +48,7 @@ fn each_request_keeps_the_name_of_its_function() {
     names.sort_unstable();
     let released = [
         "acknowledgeWrite",
+        "backUpRepository",
         "changePlacement",
         "changeZone",
         "explainRepository",
@@ -68,6 +69,7 @@ fn each_request_keeps_the_name_of_its_function() {
         "lookupReplica",
         "recordCopy",
         "removeReplica",
+        "restoreRepository",
         "resyncReplica",
         "searchRepositories",
         "startOperation",
@@ -107,7 +109,7 @@ fn every_body_and_answer_is_a_named_type() {
         for message in answers.chain(operation.get("requestBody")) {
             for (kind, content) in message["content"].as_object().unwrap() {
                 let is_named = content["schema"]["$ref"].is_string();
-                assert!(is_named || kind == "text/event-stream", "{place}: {content}");
+                assert!(is_named || kind == "text/event-stream" || kind == super::BYTES, "{place}: {content}");
             }
         }
     }

@@ -1,0 +1,164 @@
+//! What `repo backup` and `repo restore` share: the format of their directory, and their retries.
+
+mod journal;
+
+pub(crate) use journal::Journal;
+
+use super::{
+    Exit, Trouble,
+    print::{Output, Printer, Rows, note, tabs},
+};
+use aws_lc_rs::digest::{SHA256, digest};
+use quorate::rules::backoff::Backoff;
+use quorate_server::{
+    checksum::hex,
+    words::{count, size},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+pub(crate) const MANIFEST: &str = "manifest.jsonl";
+pub(crate) const FORMAT: u32 = 1;
+/// The number of repositories that are transferred at a time.
+pub(crate) const CONCURRENCY: usize = 4;
+/// The number of retries of one repository, and their pauses. Together they outlast a failover.
+const RETRIES: (usize, Backoff) = (4, Backoff::new(Duration::from_millis(500), Duration::from_secs(4)));
+
+/// The repositories that a command is for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+pub(crate) struct Selection {
+    /// Path of one repository
+    #[arg(value_name = "REPO", required_unless_present = "all", conflicts_with = "all")]
+    pub(crate) path: Option<String>,
+    /// All repositories
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Only in this virtual storage
+    #[arg(long, value_name = "NAME")]
+    pub(crate) virtual_storage: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Name {
+    pub(crate) virtual_storage: String,
+    pub(crate) path: String,
+}
+
+impl Name {
+    /// A path is any text, so it cannot be a file's name.
+    pub(crate) fn file(&self, directory: &Path) -> PathBuf {
+        directory.join(hex(digest(&SHA256, format!("{}\0{}", self.virtual_storage, self.path).as_bytes()).as_ref()))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Snapshot {
+    #[serde(flatten)]
+    pub(crate) name: Name,
+    /// It has all writes that were acknowledged before.
+    pub(crate) time: String,
+    /// Of the export.
+    pub(crate) bytes: u64,
+    pub(crate) sha256: String,
+}
+
+/// A line of the manifest.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Line {
+    Begin { format: u32, of: Selection },
+    Snapshot(Snapshot),
+    End { snapshots: usize },
+}
+
+pub(crate) struct Manifest {
+    pub(crate) of: Selection,
+    pub(crate) snapshots: BTreeMap<Name, Snapshot>,
+    pub(crate) is_complete: bool,
+}
+
+impl Manifest {
+    pub(crate) fn read(directory: &Path) -> Result<Manifest, Trouble> {
+        let file = directory.join(MANIFEST);
+        Manifest::of(journal::read(&file).map_err(failed(&file))?.0).map_err(failed(&file))
+    }
+
+    pub(crate) fn of(lines: Vec<Line>) -> Result<Manifest, String> {
+        let mut lines = lines.into_iter();
+        let mut manifest = match lines.next() {
+            Some(Line::Begin { format: FORMAT, of }) => Manifest { of, snapshots: BTreeMap::new(), is_complete: false },
+            Some(Line::Begin { format, .. }) => {
+                return Err(format!("it has format {format}, and this version reads {FORMAT}"));
+            }
+            _ => return Err("its first line is missing".to_owned()),
+        };
+        for line in lines {
+            manifest.is_complete = matches!(line, Line::End { snapshots } if snapshots == manifest.snapshots.len());
+            if let Line::Snapshot(snapshot) = line {
+                manifest.snapshots.insert(snapshot.name.clone(), snapshot);
+            }
+        }
+        Ok(manifest)
+    }
+}
+
+/// A pipe or a device could block, or have no end.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
+    if path.metadata()?.is_file() { File::open(path) } else { Err(io::Error::other("it is no regular file")) }
+}
+
+pub(crate) fn failed<E: Display>(file: &Path) -> impl Fn(E) -> Trouble {
+    move |error| Trouble::new(Exit::Wrong, format!("{}: {error}", file.display()))
+}
+
+/// Repeats a transfer that has had no effect. Errors get the repository's path.
+pub(crate) async fn retried<T>(name: &Name, attempt: impl AsyncFn() -> Result<T, Trouble>) -> Result<T, Trouble> {
+    let (mut left, mut backoff) = RETRIES;
+    loop {
+        match attempt().await.map_err(|why| Trouble { text: format!("{}: {why}", name.path), ..why }) {
+            Err(why) if why.retryable && left > 0 => note(&format!("{why}; trying again")),
+            ended => return ended,
+        }
+        left -= 1;
+        tokio::time::sleep(backoff.pause()).await;
+    }
+}
+
+#[derive(Default, Serialize)]
+pub(crate) struct Total {
+    pub(crate) repositories: u64,
+    bytes: u64,
+}
+
+impl Total {
+    pub(crate) fn of<'a>(snapshots: impl IntoIterator<Item = &'a Snapshot>) -> Total {
+        snapshots.into_iter().fold(Total::default(), |total, one| Total {
+            repositories: total.repositories + 1,
+            bytes: total.bytes.saturating_add(one.bytes),
+        })
+    }
+
+    /// `done` begins the sentence.
+    pub(crate) fn print(&self, printer: &Printer, done: &str) -> Result<Exit, Trouble> {
+        let rows = vec![vec![self.repositories.to_string(), self.bytes.to_string()]];
+        match printer.output {
+            Output::Json | Output::Jsonl => printer.lines(self),
+            Output::Tsv => printer.write(&tabs(&Rows { header: vec!["REPOSITORIES", "BYTES"], rows })),
+            Output::Table => printer.write(&format!("{done} {self}.\n")),
+        }?;
+        Ok(Exit::Well)
+    }
+}
+
+impl Display for Total {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} ({})", count(self.repositories, "repository", "repositories"), size(self.bytes))
+    }
+}

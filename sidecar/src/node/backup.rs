@@ -1,0 +1,71 @@
+//! Serves a supervisor's [`BackupCall`].
+
+use super::{Node, calls::Ended};
+use crate::{Error, protocol::Refusal, wire::unless_stalled};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryFutureExt as _, stream};
+use quorate::{
+    rules::sidecar::{BackupCall, Outcome},
+    transport::grpc::BytesCodec,
+};
+use std::{
+    io,
+    sync::{Arc, PoisonError},
+};
+use tokio::sync::mpsc;
+use tonic::{Status, Streaming, body::Body, server::Grpc};
+
+/// The number of chunks that wait to be sent.
+const QUEUE: usize = 4;
+
+pub(super) async fn accept(node: Arc<Node>, request: http::Request<Body>) -> http::Response<Body> {
+    let open = tower::service_fn(move |request: tonic::Request<Streaming<Bytes>>| {
+        let (node, (chunks, mut queue)) = (Arc::clone(&node), mpsc::channel(QUEUE));
+        // A task, so that a caller who reads nothing cannot prolong the pause of writes.
+        let last = tokio::spawn(async move {
+            tokio::select! {
+                last = serve(&node, request.into_inner(), chunks.clone()) => last,
+                () = chunks.closed() => Err(Status::cancelled("the caller has left")),
+            }
+        });
+        let last = last.unwrap_or_else(|error| Err(Status::internal(error.to_string())));
+        let chunks = stream::poll_fn(move |context| queue.poll_recv(context)).map(Ok);
+        std::future::ready(Ok(tonic::Response::new(chunks.chain(stream::once(last)))))
+    });
+    Grpc::new(BytesCodec).streaming(open, request).await
+}
+
+async fn next(incoming: &mut Streaming<Bytes>) -> io::Result<Bytes> {
+    unless_stalled(incoming.message().map_err(io::Error::other))
+        .await?
+        .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+}
+
+/// Returns the last message.
+async fn serve(node: &Node, mut incoming: Streaming<Bytes>, chunks: mpsc::Sender<Bytes>) -> Result<Bytes, Status> {
+    let BackupCall { log, path, route, restores } = serde_json::from_slice(&next(&mut incoming).await?)
+        .map_err(|error| Status::invalid_argument(format!("it has another version than this supervisor: {error}")))?;
+    if node.membership.log() != log {
+        return Err(Status::failed_precondition("it is another node, or has another disk, than the database says"));
+    }
+    let claim = route.claim.clone();
+    if !restores {
+        let sent = node.engine.backup(&path, route, chunks).await;
+        return sent.map(|()| Bytes::new()).map_err(|error| Ended::of(error, &claim).1);
+    }
+    let _running = node.writes.lock().unwrap_or_else(PoisonError::into_inner).subscribe();
+    let data = stream::try_unfold(incoming, |mut incoming| async move {
+        let chunk = next(&mut incoming).await?;
+        Ok((!chunk.is_empty()).then_some((chunk, incoming)))
+    });
+    match node.engine.restore(&path, route, data.boxed()).await {
+        Ok(()) => Ok(Bytes::new()),
+        Err(Error::Refused(Refusal::ServiceCrashed)) => {
+            Err(Status::aborted("its service has not imported the snapshot, and its log says why"))
+        }
+        Err(error) => match Ended::of(error, &claim) {
+            Ended(Outcome::Refused | Outcome::Invalid, why) => Ok(why.message().to_owned().into()),
+            Ended(_, status) => Err(status),
+        },
+    }
+}

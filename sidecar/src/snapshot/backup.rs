@@ -1,0 +1,85 @@
+//! Backups. To the protocol an export is a read, and a restore is a write whose execution is an import.
+
+use super::{Data, transfer::FIRST_BYTE_WITHIN};
+use crate::{
+    engine::{Engine, Error, Shared},
+    mailbox::Notice,
+    payload::{Body, CHUNK, Payload},
+    protocol::{Call, Executed, Refusal, RequestId, Route},
+    service,
+    wire::unless_stalled,
+};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use quorate::rules::sidecar::Command;
+use std::{io, time::Duration};
+use tokio::{sync::mpsc, time::timeout};
+
+/// The method of an entry whose request is an export. No URI has such a path.
+pub(crate) const RESTORE: &str = "<restore>";
+/// How long a restore waits for the write quorum before it has any effect.
+const QUORUM_WITHIN: Duration = Duration::from_secs(30);
+
+impl Engine {
+    /// Sends the service's export. It has every write that was acknowledged before, and is valid only if this returns without an error.
+    pub async fn backup(&self, path: &str, route: Route, to: mpsc::Sender<Bytes>) -> Result<(), Error> {
+        let (shared, failed) = (&self.shared, |error: io::Error| Error::Service(error.into()));
+        let (limit, export) = (shared.options.write_timeout, Call::Export(route.claim.clone(), shared.name.clone()));
+        let _turn = timeout(limit, shared.exports.acquire()).await.map_err(|_| Error::Refused(Refusal::Busy))?;
+        let mut read = shared.call(path, Call::Read(route));
+        let paused = async {
+            read.next().await?;
+            shared.call(path, export).next().await
+        };
+        let Notice::Export { pause, .. } = timeout(limit, paused).await.map_err(|_| Error::Unconfirmed)?? else {
+            return Err(Error::Refused(Refusal::Interrupted));
+        };
+        let sent = async {
+            let mut data = shared.snapshots.export(path);
+            let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await??;
+            drop(pause);
+            while let Some(mut rest) = next {
+                while !rest.is_empty() {
+                    let chunk = rest.split_to(rest.len().min(CHUNK));
+                    shared.snapshot_rate.pass(chunk.len()).await;
+                    unless_stalled(async { to.send(chunk).await.map_err(io::Error::other) }).await?;
+                }
+                next = unless_stalled(data.try_next()).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            sent = sent => sent.map_err(failed)?,
+            // A former primary may replace or delete the data.
+            Err(refused) = read.next() => return Err(refused),
+        }
+        timeout(limit, read.confirm()).await.map_err(|_| Error::Unconfirmed)?
+    }
+
+    /// Replaces the data on all replicas by an export, if that is complete. Has the errors of a write, and no limit of its size.
+    pub async fn restore(&self, path: &str, route: Route, data: Data) -> Result<(), Error> {
+        let body = Body::new(StreamBody::new(data.map_ok(Frame::data).err_into()));
+        let received = self.shared.store.spool.receive(&http::HeaderMap::new(), body, u64::MAX).await;
+        let request =
+            Payload { method: RESTORE.to_owned(), ..received.map_err(|why| Error::Incomplete(why.into()))?.0 };
+        // Otherwise it would take effect whenever the replicas return.
+        let Ok(Ok(())) = timeout(QUORUM_WITHIN, self.command(path, Command::Confirm(route.clone()))).await else {
+            return Err(Error::NoQuorum);
+        };
+        self.shared.logged(path, route, RequestId(uuid::Uuid::new_v4().as_u128()), None, request).await.map(drop)
+    }
+}
+
+/// An import that has failed may have replaced the data.
+pub(crate) async fn execute(shared: &Shared, path: &str, restore: &Payload) -> Executed<Payload> {
+    if service::ready(shared).await.is_none() {
+        return Executed::NotSent;
+    }
+    let import = shared.snapshots.import(path, restore.body().into_data_stream().map_err(io::Error::other).boxed());
+    match service::succeeds(shared, path, "restore", import).await {
+        true => Executed::Applied { response: Payload::of(Bytes::new()), digest: 0 },
+        false => Executed::Crashed,
+    }
+}
