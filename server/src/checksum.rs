@@ -3,6 +3,9 @@
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
+/// Has the id of the cluster that would restore a snapshot, in the response to a dry run.
+pub const CLUSTER_HEADER: &str = "quorate-cluster";
+
 /// Takes a snapshot apart, chunk by chunk.
 pub struct Checker {
     hash: Context,

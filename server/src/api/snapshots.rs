@@ -3,14 +3,14 @@
 use super::{Api, Refusal, target};
 use crate::{
     access::Role,
-    checksum::Checker,
+    checksum::{CLUSTER_HEADER, Checker},
     model::{Lookup, Source},
     operations::{OperationReport, OperationState, Stored, check_texts, parsed},
     words::quoted,
 };
 use actix_web::{
     HttpRequest, HttpResponse, ResponseError as _,
-    http::header,
+    http::header::{self, HeaderName, HeaderValue},
     web::{self, Bytes},
 };
 use aws_lc_rs::digest::{Context, SHA256};
@@ -103,7 +103,10 @@ pub(super) async fn restore<C: Clone + Send + Sync + 'static>(
     let text = format!("The data of {path} is replaced by a snapshot.");
     let plan = OperationReport { text, changes: true, ..OperationReport::default() };
     if dry_run {
-        return Ok(api.answer(Source::Database, Duration::ZERO, plan));
+        let mut response = api.answer(Source::Database, Duration::ZERO, plan);
+        let cluster = HeaderValue::try_from(at.cluster().as_str()).map_err(Refusal::invalid)?;
+        response.headers_mut().insert(HeaderName::from_static(CLUSTER_HEADER), cluster);
+        return Ok(response);
     }
     let (id, supervisor) = (uuid::Uuid::new_v4().to_string(), at.config().name.clone().ok_or(Error::Stopped)?);
     let request = format!("repo restore {} --virtual-storage {}", quoted(path.as_str()), quoted(of.as_str()));

@@ -77,6 +77,18 @@ fn a_damaged_backup_changes_nothing() {
 
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--partial"]), 0, "Restored 1 repository");
     assert!(client.get("later", &[]).is_err() && client.get("later", &OTHER).is_ok());
+    fs::remove_file(file_with(&directory, "<first>")).unwrap();
+    assert_ends(repo(&cluster, "restore", &directory, &["--all", "--partial"]), 4, "2 snapshots are unusable");
+}
+
+#[test]
+fn a_resumed_backup_replaces_the_files_that_were_damaged_meanwhile() {
+    let (cluster, _, directory) = backed_up();
+    let manifest = fs::read_to_string(directory.join("manifest.jsonl")).unwrap();
+    fs::write(directory.join("manifest.jsonl"), manifest.replace("{\"end\":{\"snapshots\":2}}", "")).unwrap();
+    fs::remove_file(file_with(&directory, "<second>")).unwrap();
+    assert_ends(repo(&cluster, "backup", &directory, &["--all", "--resume"]), 0, "Backed up 2");
+    assert_ends(repo(&cluster, "restore", &directory, &["--all", "--dry-run"]), 0, "Checked 2");
 }
 
 #[test]
@@ -92,8 +104,16 @@ fn interrupted_backups_and_restores_continue_only_when_they_are_told_to() {
     assert_ends(repo(&cluster, "backup", &directory, &["--all", "--resume"]), 0, "Backed up 2");
 
     client.put("last", &[]).unwrap();
-    let done: serde_json::Value = serde_json::from_str(other).unwrap();
-    fs::write(directory.join("restore.jsonl"), format!("{}\n", done["snapshot"])).unwrap();
+    let (done, progress) = (other.replacen("snapshot", "restored", 1), directory.join("restore.jsonl"));
+    for (text, why) in
+        [(format!("{{\"cluster\":\"another\"}}\n{done}\n"), "this cluster"), ("notes".into(), "not written")]
+    {
+        fs::write(&progress, &text).unwrap();
+        assert_ends(repo(&cluster, "restore", &directory, &["--all", "--resume"]), 4, why);
+        assert_eq!(fs::read_to_string(&progress).unwrap(), text);
+    }
+    let primary: serde_json::Value = serde_json::from_str(&cluster.ask(&["primary", PATH, "-o", "json"]).1).unwrap();
+    fs::write(&progress, format!("{{\"cluster\":{}}}\n{done}\n", primary["data"]["cluster"])).unwrap();
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 4, "a restore is unfinished");
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--resume"]), 0, "Restored 1 repository");
     assert!(

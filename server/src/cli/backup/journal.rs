@@ -21,6 +21,9 @@ impl Journal {
         let file = File::options().create(true).append(true).mode(0o600).open(path).map_err(failed(path))?;
         file.try_lock().map_err(|error| failed(path)(format!("is another command using it? {error}")))?;
         let (lines, length) = read(path).map_err(failed(path))?;
+        if lines.is_empty() && file.metadata().map_err(failed(path))?.len() > 0 {
+            return Err(failed(path)("this command has not written it"));
+        }
         file.set_len(length).map_err(failed(path))?;
         Ok((Journal(file, path.to_owned()), lines))
     }
@@ -42,8 +45,9 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<(Vec<T>, u64)
             return Ok((lines, length));
         }
         let damaged = |error| io::Error::other(format!("line {} is damaged: {error}", lines.len() + 1));
-        let parsed = serde_json::from_slice(&line).map_err(damaged)?;
-        lines.push(parsed);
+        let parsed = Some(line.trim_ascii()).filter(|line| !line.is_empty()).map(serde_json::from_slice::<T>);
+        let parsed = parsed.transpose().map_err(damaged)?;
+        lines.extend(parsed);
         length += read;
     }
 }

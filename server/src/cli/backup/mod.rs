@@ -11,7 +11,7 @@ use super::{
 use aws_lc_rs::digest::{SHA256, digest};
 use quorate::rules::backoff::Backoff;
 use quorate_server::{
-    checksum::hex,
+    checksum::{Checker, hex},
     words::{count, size},
 };
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use std::{
     collections::BTreeMap,
     fmt::Display,
     fs::File,
-    io,
+    io::{self, Read as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -28,6 +28,8 @@ pub(crate) const MANIFEST: &str = "manifest.jsonl";
 pub(crate) const FORMAT: u32 = 1;
 /// The number of repositories that are transferred at a time.
 pub(crate) const CONCURRENCY: usize = 4;
+/// The size of the pieces in which files are read.
+pub(crate) const CHUNK: usize = 256 * 1_024;
 /// The number of retries of one repository, and their pauses. Together they outlast a failover.
 const RETRIES: (usize, Backoff) = (4, Backoff::new(Duration::from_millis(500), Duration::from_secs(4)));
 
@@ -67,6 +69,23 @@ pub(crate) struct Snapshot {
     /// Of the export.
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
+}
+
+impl Snapshot {
+    /// Reads its file, and says what is wrong with that.
+    pub(crate) fn is_intact(&self, directory: &Path) -> bool {
+        let file = self.name.file(directory);
+        self.check(&file).inspect_err(|why| note(&format!("{}: {}: {why}", self.name.path, file.display()))).is_ok()
+    }
+
+    fn check(&self, file: &Path) -> io::Result<()> {
+        let (mut file, mut checker, mut chunk) = (open(file)?, Checker::default(), vec![0; CHUNK]);
+        while let length @ 1.. = file.read(&mut chunk)? {
+            checker.add(&chunk[..length]);
+        }
+        let is_listed = checker.finish().map_err(io::Error::other)? == self.sha256;
+        is_listed.then_some(()).ok_or_else(|| io::Error::other("it is another snapshot than the manifest names"))
+    }
 }
 
 /// A line of the manifest.
@@ -110,7 +129,7 @@ impl Manifest {
 }
 
 /// A pipe or a device could block, or have no end.
-pub(crate) fn open(path: &Path) -> io::Result<File> {
+fn open(path: &Path) -> io::Result<File> {
     if path.metadata()?.is_file() { File::open(path) } else { Err(io::Error::other("it is no regular file")) }
 }
 

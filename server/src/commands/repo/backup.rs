@@ -47,6 +47,7 @@ impl Backup {
             let mut names = list(client, &self.selection).await?;
             let (journal, Manifest { mut snapshots, .. }) = self.begin()?;
             names.retain(|name| !snapshots.contains_key(name));
+            names.extend(snapshots.extract_if(.., |_, kept| !kept.is_intact(&self.to)).map(|(name, _)| name));
             let taken = async |name| retried(&name, async || download(client, &name, &self.to).await).await;
             let (mut taken, mut missing) = (stream::iter(names).map(taken).buffer_unordered(CONCURRENCY), 0);
             while let Some(taken) = taken.next().await {

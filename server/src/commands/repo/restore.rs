@@ -2,7 +2,7 @@
 
 use crate::cli::{
     Cli, Exit, Trouble,
-    backup::{self, CONCURRENCY, Journal, Manifest, Name, Selection, Snapshot, Total, failed, retried},
+    backup::{CHUNK, CONCURRENCY, Journal, Manifest, Name, Selection, Snapshot, Total, failed, retried},
     change::confirm,
     client::{Body, Client, query},
     print::note,
@@ -10,18 +10,24 @@ use crate::cli::{
 use futures_util::{StreamExt as _, future::ready, stream};
 use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
-use quorate_server::{checksum::Checker, words::count};
+use quorate_server::{checksum::CLUSTER_HEADER, words::count};
+use serde::{Deserialize, Serialize};
 use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
     fs,
-    io::{self, Read as _},
     path::{Path, PathBuf},
 };
 use tokio::{fs::File, io::AsyncReadExt as _};
 
-/// The size of the pieces in which files are read.
-const CHUNK: usize = 256 * 1_024;
+/// A line in the file of `--progress`.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Progress {
+    /// The first one.
+    Cluster(String),
+    Restored(Snapshot),
+}
 
 /// Replace the data of repositories by a backup, and add those that are missing
 #[derive(Debug, clap::Args)]
@@ -59,6 +65,26 @@ fn refused(why: String) -> Trouble {
     Trouble::new(Exit::Refused, format!("nothing was changed: {why}"))
 }
 
+fn begin(file: &Path, cluster: &Progress) -> Result<Journal, Trouble> {
+    let begun = Journal::open::<Progress>(file).and_then(|(journal, _)| journal.add(cluster).map(|()| journal));
+    begun.map_err(|why| refused(format!("{why}. --progress names another file")))
+}
+
+/// Leaves the snapshots that the unfinished restore has not recorded.
+fn resume(file: &Path, cluster: &Progress, snapshots: &mut Vec<Snapshot>) -> Result<Journal, Trouble> {
+    let (journal, lines) = Journal::open::<Progress>(file).map_err(|why| refused(why.text))?;
+    if lines.first() != Some(cluster) {
+        return Err(refused(format!(
+            "{} is of no restore into this cluster: delete it to restore all",
+            file.display()
+        )));
+    }
+    let (done, all) = (BTreeSet::from_iter(lines), snapshots.len());
+    snapshots.retain(|one| !done.contains(&Progress::Restored(one.clone())));
+    note(&format!("{} restored already", count((all - snapshots.len()) as u64, "repository is", "repositories are")));
+    Ok(journal)
+}
+
 impl Restore {
     pub(crate) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
         let mut snapshots = self.intact(self.selected()?)?;
@@ -67,13 +93,12 @@ impl Restore {
                 return Total::of(&snapshots).print(printer, "Checked");
             }
             let file = self.progress_file()?;
-            let resumed = file.as_deref().filter(|_| self.resume).map(Journal::open::<Snapshot>).transpose()?;
-            let (resumed, done) = resumed.unzip();
-            let done: BTreeSet<_> = done.into_iter().flatten().collect();
-            snapshots.retain(|one| !done.contains(one));
+            let cluster = Progress::Cluster(self.cluster(client, &snapshots).await?);
+            let resumed = file.as_deref().filter(|_| self.resume).map(|file| resume(file, &cluster, &mut snapshots));
+            let resumed = resumed.transpose()?;
             self.ask_first(client, &snapshots).await?;
             let journal = match (resumed, &file) {
-                (None, Some(file)) => Some(Journal::open::<Snapshot>(file)?.0),
+                (None, Some(file)) => Some(begin(file, &cluster)?),
                 (resumed, _) => resumed,
             };
             self.upload_all(client, &snapshots, journal.as_ref()).await?;
@@ -101,14 +126,11 @@ impl Restore {
     /// Reads every file, before any repository is changed.
     fn intact(&self, mut snapshots: Vec<Snapshot>) -> Result<Vec<Snapshot>, Trouble> {
         let all = snapshots.len();
-        snapshots.retain(|one| {
-            let file = one.name.file(&self.from);
-            check(&file, one).inspect_err(|why| note(&format!("{}: {}: {why}", one.name.path, file.display()))).is_ok()
-        });
-        if snapshots.len() == all || self.partial {
+        snapshots.retain(|one| one.is_intact(&self.from));
+        if snapshots.len() == all || (self.partial && !snapshots.is_empty()) {
             return Ok(snapshots);
         }
-        let hint = if self.selection.all { ". --partial restores the others" } else { "" };
+        let hint = if self.selection.all && !snapshots.is_empty() { ". --partial restores the others" } else { "" };
         Err(refused(format!(
             "{} unusable{hint}",
             count((all - snapshots.len()) as u64, "snapshot is", "snapshots are")
@@ -128,11 +150,17 @@ impl Restore {
         }
     }
 
-    async fn ask_first(&self, client: &Client, snapshots: &[Snapshot]) -> Result<(), Trouble> {
+    /// The cluster's id, if each virtual storage would take its snapshots.
+    async fn cluster(&self, client: &Client, snapshots: &[Snapshot]) -> Result<String, Trouble> {
         let of_each: BTreeMap<_, _> = snapshots.iter().map(|one| (&one.name.virtual_storage, &one.name)).collect();
+        let mut cluster = String::new();
         for name in of_each.into_values() {
-            self.plan(client, name).await?;
+            cluster = self.plan(client, name).await?.1;
         }
+        Ok(cluster)
+    }
+
+    async fn ask_first(&self, client: &Client, snapshots: &[Snapshot]) -> Result<(), Trouble> {
         let Some(oldest) = snapshots.iter().map(|one| &one.time).min().filter(|_| !self.yes) else { return Ok(()) };
         let what =
             self.other_path.clone().or(self.selection.path.clone()).unwrap_or_else(|| Total::of(snapshots).to_string());
@@ -144,16 +172,17 @@ impl Restore {
         .await
     }
 
-    /// Finds a supervisor that would take the snapshot, and returns the request.
-    async fn plan(&self, client: &Client, Name { virtual_storage, path }: &Name) -> Result<String, Trouble> {
+    /// Finds a supervisor that would take the snapshot, and returns the request and its cluster.
+    async fn plan(&self, client: &Client, Name { virtual_storage, path }: &Name) -> Result<(String, String), Trouble> {
         let path = self.other_path.clone().or(Some(path.clone()));
         let wanted = query([
             ("virtual_storage", Some(virtual_storage.clone())),
             ("path", path),
             ("reason", self.reason.clone()),
         ]);
-        client.open("PUT", &format!("snapshot?{wanted}&dry_run=true"), Bytes::new(), "").await?;
-        Ok(format!("snapshot?{wanted}"))
+        let response = client.open("PUT", &format!("snapshot?{wanted}&dry_run=true"), Bytes::new(), "").await?;
+        let cluster = response.headers().get(CLUSTER_HEADER).and_then(|id| id.to_str().ok());
+        Ok((format!("snapshot?{wanted}"), cluster.unwrap_or_default().to_owned()))
     }
 
     /// Begins no further upload once one has an unknown outcome: the service may be unable to import any of them.
@@ -166,7 +195,9 @@ impl Restore {
         let (stop, mut left) = (Cell::new(None), snapshots.len() as u64);
         let restore = async |one: &Snapshot| {
             retried(&one.name, async || self.upload(client, &one.name).await).await?;
-            journal.map_or(Ok(()), |journal| journal.add(one)).map_err(|why| Trouble::new(Exit::Unknown, why.text))
+            journal
+                .map_or(Ok(()), |journal| journal.add(&Progress::Restored(one.clone())))
+                .map_err(|why| Trouble::new(Exit::Unknown, why.text))
         };
         let waiting = stream::iter(snapshots).take_while(|_| ready(stop.get().is_none()));
         let mut ended = waiting.map(restore).buffer_unordered(CONCURRENCY);
@@ -187,7 +218,7 @@ impl Restore {
     }
 
     async fn upload(&self, client: &Client, name: &Name) -> Result<(), Trouble> {
-        let (request, path) = (self.plan(client, name).await?, name.file(&self.from));
+        let (request, path) = (self.plan(client, name).await?.0, name.file(&self.from));
         let frames = stream::try_unfold(File::open(&path).await.map_err(failed(&path))?, |mut file| async move {
             let mut chunk = Vec::with_capacity(CHUNK);
             Ok((file.read_buf(&mut chunk).await? > 0).then(|| (Frame::data(chunk.into()), file)))
@@ -199,13 +230,4 @@ impl Restore {
             ended => ended.map(drop),
         }
     }
-}
-
-fn check(file: &Path, expected: &Snapshot) -> io::Result<()> {
-    let (mut file, mut checker, mut chunk) = (backup::open(file)?, Checker::default(), vec![0; CHUNK]);
-    while let length @ 1.. = file.read(&mut chunk)? {
-        checker.add(&chunk[..length]);
-    }
-    let is_listed = checker.finish().map_err(io::Error::other)? == expected.sha256;
-    is_listed.then_some(()).ok_or_else(|| io::Error::other("it is another snapshot than the manifest names"))
 }
