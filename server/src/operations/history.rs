@@ -67,13 +67,25 @@ fn within(virtual_storage: Option<&String>) -> String {
     virtual_storage.map(|name| format!(" --virtual-storage {}", quoted(name))).unwrap_or_default()
 }
 
+/// `None`: it has not ended.
+fn stored(of: &quorate::store::Operation) -> Option<Stored> {
+    serde_json::from_str(of.result.as_deref()?).ok()
+}
+
+fn outcome(of: &Stored) -> &'static str {
+    match of {
+        Stored::Done(_) => "done",
+        Stored::Refused(504, _) => "outcome unknown",
+        Stored::Refused(..) => "refused",
+    }
+}
+
 /// A recorded operation for the history. `None`: it changed nothing.
 pub(crate) fn record(of: &quorate::store::Operation) -> Option<OperationRecord> {
-    let result = match of.result.as_deref().and_then(|result| serde_json::from_str::<Stored>(result).ok()) {
+    let result = match stored(of) {
         Some(Stored::Done(report)) if !report.changes => return None,
         Some(Stored::Done(report)) => Some(report.text),
-        Some(Stored::Refused(504, error)) => Some(format!("outcome unknown: {error}")),
-        Some(Stored::Refused(_, error)) => Some(format!("refused: {error}")),
+        Some(ref refused @ Stored::Refused(_, ref error)) => Some(format!("{}: {error}", outcome(refused))),
         None => None,
     };
     let asked = serde_json::from_str::<OperationRequest>(&of.request);
@@ -99,13 +111,15 @@ fn repositories(command: &str) -> u64 {
     command.strip_prefix("repo import ").and_then(|many| many.parse().ok()).unwrap_or(1)
 }
 
-/// Operations for the history, newest first. Those on records of repositories that one client asked for in a row, for the same reason,
-/// are summed up.
+/// Operations for the history, newest first. Those on records of repositories that one client asked for in a row, for the same reason
+/// and with the same outcome, are summed up.
 #[derive(Default)]
 pub(crate) struct History {
     pub(crate) entries: Vec<Recorded>,
     /// The number of repositories in the last entry.
     repositories: u64,
+    /// That of its operations.
+    outcome: Option<&'static str>,
 }
 
 impl History {
@@ -121,10 +135,12 @@ impl History {
     /// Adds an operation that is older than all others.
     pub(crate) fn add(&mut self, operation: &quorate::store::Operation, record: OperationRecord) {
         let kind = |command: &str| command.split(' ').take(2).collect::<Vec<_>>().join(" ");
+        let earlier = stored(operation).as_ref().map(outcome);
+        let is_alike = std::mem::replace(&mut self.outcome, earlier) == earlier;
         let continued = self.entries.last_mut().filter(|later| {
             let own = kind(&record.command);
             let is_same = (&later.record.actor, &later.record.reason) == (&record.actor, &record.reason);
-            own.starts_with("repo ") && kind(&later.record.command) == own && is_same
+            own.starts_with("repo ") && kind(&later.record.command) == own && is_same && is_alike
         });
         let Some(later) = continued else {
             self.repositories = repositories(&record.command);
@@ -134,8 +150,7 @@ impl History {
         };
         self.repositories += repositories(&record.command);
         later.first = operation.age;
-        // The results of the others may differ.
-        later.record.result = Some("done".to_owned());
+        later.record.result = self.outcome.map(str::to_owned);
         later.record.command = format!("{} ({} repositories)", kind(&record.command), number(self.repositories));
     }
 }

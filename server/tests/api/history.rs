@@ -72,6 +72,19 @@ async fn records_of_repositories_are_filtered_before_they_are_summed_up() {
 }
 
 #[actix_web::test]
+async fn operations_that_have_failed_are_not_summed_up_as_done() {
+    let (store, clock) = store();
+    for (id, status) in (0..).zip([504, 504, 409, 409]) {
+        operate(&store, id..id + 1, "repo restore a").await;
+        store.operation_end(&id.to_string(), &json!({ "refused": [status, "why"] }).to_string()).await.unwrap();
+        clock.advance(HOUR);
+    }
+    let found = listed(&World::on(store, "s1").await, "type=repository").await;
+    let results: Vec<&Value> = found.iter().map(|one| &one["operation"]["result"]).collect();
+    assert_eq!(results, ["refused", "outcome unknown"]);
+}
+
+#[actix_web::test]
 async fn a_verdict_is_found_behind_thousands_of_later_ones() {
     let (store, clock) = store();
     let node = |name: &str| NodeId::new("w".parse().unwrap(), name.parse().unwrap());
