@@ -2,7 +2,7 @@
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --locked --release --package quorate-server --bin quorate
+RUN cargo build --locked --release --package quorate-server --features otlp --bin quorate
 
 FROM debian:bookworm-slim
 # Certificate authorities, for TLS to the database and the nodes.

@@ -19,7 +19,7 @@ use quorate::{
     actors::NodeHandle,
     rules::{election::Target, epoch::Epoch, health::error_tracker::Traffic, ids::RelativePath},
     telemetry::Meter,
-    transport::grpc::{NodeChannel, never_arrived},
+    transport::grpc::{NodeChannel, never_arrived, span::Span},
 };
 use std::{future::poll_fn, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -129,7 +129,7 @@ impl Calls {
             target: target.clone(),
             path: path.clone(),
             deadline: None,
-            record: Record::new(Meter::default(), Traffic::Write),
+            record: Record::new(Meter::default(), Span::default(), Traffic::Write),
             is_idempotent: true,
             retries: Retries::new(Duration::ZERO),
         })

@@ -37,7 +37,7 @@
 //! | `local` | a router over connections that it is given |
 //! | `nodes` | connections to nodes |
 //! | `refusal` | errors with their reasons |
-//! | `record`, `waiting` | metrics, and the calls that wait, for `quorate status` and the page |
+//! | `record`, `waiting` | metrics and spans, and the calls that wait, for `quorate status` and the page |
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::todo, clippy::dbg_macro)]

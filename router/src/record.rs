@@ -1,8 +1,9 @@
-//! What the metrics say about one call.
+//! What the metrics and the trace say about one call.
 
 use quorate::{
     rules::{health::error_tracker::Traffic, ids::NodeId},
     telemetry::{Meter, metrics},
+    transport::grpc::span::Span,
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -12,6 +13,7 @@ use tonic::Code;
 pub(super) struct Record {
     /// `None`: recorded.
     meter: Option<Meter>,
+    pub(super) span: Span,
     kind: &'static str,
     arrived: Instant,
     /// The node that was called last.
@@ -22,16 +24,25 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(meter: Meter, kind: Traffic) -> Self {
+    pub(super) fn new(meter: Meter, span: Span, kind: Traffic) -> Self {
         let kind = match kind {
             Traffic::Read => "read",
             Traffic::Write => "write",
         };
-        Self { meter: Some(meter), kind, arrived: Instant::now(), node: None, added: Duration::ZERO, is_retried: false }
+        Self {
+            meter: Some(meter),
+            span,
+            kind,
+            arrived: Instant::now(),
+            node: None,
+            added: Duration::ZERO,
+            is_retried: false,
+        }
     }
 
     /// The call is sent to this node.
     pub(super) fn sent(&mut self, node: &NodeId) {
+        self.span.attempt(node.storage.as_str());
         self.node = Some(node.clone());
         self.added = self.arrived.elapsed();
     }
@@ -56,6 +67,7 @@ impl Record {
     }
 
     pub(super) fn end(&mut self, code: Code) {
+        std::mem::take(&mut self.span).end(code);
         let meter = self.meter.take();
         let Some(to) = meter.as_ref().and_then(Meter::recorder) else { return };
         let (virtual_storage, storage) =

@@ -28,7 +28,7 @@ use percent_encoding::percent_decode_str;
 use quorate::{
     Supervisor,
     rules::{election::Target, health::error_tracker::Traffic, ids::RelativePath},
-    transport::grpc::{CORRELATION_ID_KEY, grpc_timeout},
+    transport::grpc::{CORRELATION_ID_KEY, grpc_timeout, span::Span},
 };
 use std::{
     ops::Deref,
@@ -132,7 +132,8 @@ impl Calls {
             metadata::strip(&mut head.headers);
             return Box::pin(self.standard_call(head, body)).await.unwrap_or_else(Status::into_http);
         };
-        let mut record = Record::new(self.supervisor.meter().clone(), kind);
+        let span = Span::server(head.uri.path(), &mut head.headers);
+        let mut record = Record::new(self.supervisor.meter().clone(), span, kind);
         let found =
             async { Ok::<_, Status>((Attempts::new(&head.headers)?, self.target(&head, &body, deadline).await?)) };
         let (attempts, (target, path)) = match found.await {
@@ -142,6 +143,7 @@ impl Calls {
                 return status.into_http();
             }
         };
+        record.span.set("quorate.repository", path.as_str());
         metadata::strip(&mut head.headers);
         head.headers.insert(PATH_KEY, encoded(path.as_str()));
         let id = head.headers.entry(REQUEST_ID_KEY).or_insert_with(|| self.next_id()).clone();

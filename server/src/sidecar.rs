@@ -61,7 +61,7 @@ fn failed(why: impl Display) -> Trouble {
 
 /// Runs until a signal, or until the service ends.
 pub(crate) fn run(plan: Plan) -> Result<Exit, Trouble> {
-    let log = log::start(if plan.json_log { LogFormat::Json } else { LogFormat::Text });
+    let log = log::start(if plan.json_log { LogFormat::Json } else { LogFormat::Text }, "quorate-sidecar");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(failed)?;
     runtime.spawn(log.report_dropped());
     // On this thread, because the service is killed when the thread that started it ends.

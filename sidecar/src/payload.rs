@@ -14,6 +14,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
+use tokio::runtime::Handle;
 use tower::BoxError;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -74,6 +75,11 @@ impl Payload {
         self.inline.is_none()
     }
 
+    /// The metadata with a response's status.
+    pub(crate) fn end(&self) -> &Metadata {
+        self.trailers.as_ref().unwrap_or(&self.headers)
+    }
+
     pub(crate) fn size(&self) -> u64 {
         self.length + (self.headers.size() + self.trailers.as_ref().map_or(0, Metadata::size)) as u64
     }
@@ -113,8 +119,12 @@ impl SpoolFile {
 
 impl Drop for SpoolFile {
     fn drop(&mut self) {
-        // The next start removes what is left.
-        let _ = fs::remove_file(&self.0);
+        // Freeing a large file can take longer than a probe may. The next start removes what is left.
+        let path = std::mem::take(&mut self.0);
+        match Handle::try_current() {
+            Ok(runtime) => drop(runtime.spawn(elsewhere(|| fs::remove_file(path)))),
+            Err(_) => drop(fs::remove_file(path)),
+        }
     }
 }
 

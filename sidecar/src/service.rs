@@ -10,10 +10,10 @@ use crate::{
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt as _;
-use quorate::rules::sidecar::Condition;
+use quorate::{rules::sidecar::Condition, transport::grpc::span::Span};
 use std::{io, pin::pin, time::Duration};
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 use tower::{BoxError, Service as _, ServiceExt as _, util::BoxCloneSyncService};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -110,9 +110,11 @@ pub(crate) async fn execute(shared: &Shared, path: &str, write: &Payload, is_rep
     let mut request = Request::new(write.body());
     (*request.method_mut(), *request.version_mut()) = (http::Method::POST, http::Version::HTTP_2);
     (*request.uri_mut(), *request.headers_mut()) = (uri, write.headers.headers());
-    request
-        .headers_mut()
-        .insert("quorate-role", HeaderValue::from_static(if is_replay { "replica" } else { "primary" }));
+    let (role, span) =
+        (if is_replay { "replica" } else { "primary" }, Span::client(&write.method, request.headers_mut()));
+    request.headers_mut().insert("quorate-role", HeaderValue::from_static(role));
+    span.set("quorate.node", shared.name.as_str());
+    span.set("quorate.role", role);
     if let Some(credential) = shared.options.replica_authorization.as_ref().filter(|_| is_replay) {
         request.headers_mut().insert(http::header::AUTHORIZATION, credential.clone());
     }
@@ -125,12 +127,15 @@ pub(crate) async fn execute(shared: &Shared, path: &str, write: &Payload, is_rep
         let (head, body) = response.into_parts();
         shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await
     };
-    let (response, digest) = match to_its_end(shared, &write.method, shared.options.write_timeout, responded).await {
+    let received = to_its_end(shared, &write.method, shared.options.write_timeout, responded).await;
+    let code = received.as_ref().ok().and_then(|(response, _)| response.end().get("grpc-status"));
+    span.end(code.map_or(Code::Unavailable, Code::from_bytes));
+    let (response, digest) = match received {
         Ok(received) => received,
         Err(Incomplete::Broken(error)) if error.is::<NotSent>() => return Executed::NotSent,
         Err(why) => return crashed(write, &why.to_string()),
     };
-    let end = response.trailers.as_ref().unwrap_or(&response.headers);
+    let end = response.end();
     match end.get("grpc-status") {
         Some(b"0") => {
             if is_replay {

@@ -128,6 +128,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "testing",
         ],
     ),
+    ("opentelemetry", &["transport::grpc::span"]),
     ("prometheus_client", &["telemetry::prometheus"]),
     (
         "tracing",

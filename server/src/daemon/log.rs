@@ -3,7 +3,7 @@
 //! A thread of its own writes them, because the reader of a pipe may hang. Lines that it cannot take are dropped and
 //! counted, and the supervisor goes on.
 
-use super::settings::LogFormat;
+use super::{otlp, settings::LogFormat};
 use quorate_server::text::{plain, plain_json};
 use std::{
     io::{self, Write},
@@ -32,14 +32,17 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 pub(crate) struct Log {
     lines: NonBlocking,
     writer: WorkerGuard,
+    spans: Option<otlp::Exporter>,
 }
 
-/// Starts the log. `RUST_LOG` selects other levels than INFO.
-pub(crate) fn start(format: LogFormat) -> Log {
+/// Starts the log, and the export of spans under this name. `RUST_LOG` selects other levels than INFO.
+pub(crate) fn start(format: LogFormat, service: &'static str) -> Log {
     let filter = std::env::var("RUST_LOG").ok().and_then(|levels| levels.parse::<Targets>().ok());
     let filter = filter.unwrap_or_else(|| {
         Targets::new().with_default(LevelFilter::INFO).with_target("actix_server", LevelFilter::WARN)
     });
+    // Its debug lines can have the collector's credentials.
+    let filter = filter.with_target("opentelemetry", LevelFilter::WARN);
     let (lines, writer) = NonBlockingBuilder::default()
         .buffered_lines_limit(WAITING_MAX)
         .thread_name("quorate-log")
@@ -55,7 +58,7 @@ pub(crate) fn start(format: LogFormat) -> Log {
     tracing_subscriber::registry().with(layer.with_filter(filter)).init();
     // The usual hook would wait for the reader.
     panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
-    Log { lines, writer }
+    Log { lines, writer, spans: otlp::start(service) }
 }
 
 impl Log {
@@ -84,7 +87,7 @@ impl Log {
     pub(crate) fn end(self) {
         let (done, ended) = mpsc::channel::<()>();
         thread::spawn(move || {
-            drop(self.writer);
+            drop((self.spans, self.writer));
             drop(done);
         });
         let _ = ended.recv_timeout(END_MAX);

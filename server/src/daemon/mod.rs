@@ -4,6 +4,7 @@ mod access;
 mod copier;
 mod listeners;
 pub(crate) mod log;
+mod otlp;
 mod settings;
 mod tls;
 pub(crate) mod token;
@@ -59,7 +60,7 @@ pub(crate) fn run(file: &Path, with_parent: bool) -> Result<Exit, Trouble> {
             .map_err(|error| Trouble::new(Exit::Wrong, error.to_string()))?;
     }
     let (config, settings) = load(file).map_err(|error| Trouble::new(Exit::Usage, error.to_string()))?;
-    let log = log::start(settings.log);
+    let log = log::start(settings.log, "quorate-router");
     let ended = System::new().block_on(serve(file, config, settings, &log));
     if let Err(why) = &ended {
         // Through the log's queue, because its reader may have stopped reading.

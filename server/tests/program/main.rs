@@ -12,6 +12,8 @@ mod placement;
 mod process;
 use quorate_test_postgres::server;
 mod sidecars;
+#[cfg(feature = "otlp")]
+mod spans;
 mod story;
 mod surroundings;
 

@@ -215,6 +215,9 @@ impl Cluster {
         Cluster::start_with(&[])
     }
     pub(crate) fn start_with(options: &[&str]) -> Cluster {
+        Cluster::start_in(&[], options)
+    }
+    pub(crate) fn start_in(variables: &[(&str, &str)], options: &[&str]) -> Cluster {
         let runtime = tempfile::tempdir().unwrap();
         // Ports for three supervisors and their routers, apart from those of tests that run at the
         // same time, and below those that the system gives to connections.
@@ -227,6 +230,7 @@ impl Cluster {
         command
             .args(["dev", "--port", &port.unwrap().to_string()])
             .args(options)
+            .envs(variables.iter().copied())
             .env("XDG_RUNTIME_DIR", runtime.path());
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let (mut said, mut socket) = (String::new(), None);

@@ -6,13 +6,14 @@ use crate::{
     protocol::{Claim, Refusal, RequestId, Retry, Route},
 };
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use percent_encoding::percent_decode;
 use quorate::{
     fencing::{CALL_KEY, EpochGuard, FenceRefusal, REPOSITORY_KEY},
     rules::sidecar::{AGE_KEY, CRASHES_KEY, OUTCOME_KEY, Outcome, ROUTE_KEY},
+    transport::grpc::span::Span,
 };
 use std::{
     borrow::Cow,
@@ -78,7 +79,14 @@ fn marked(mut response: Response<GrpcBody>, outcome: Outcome) -> Response<GrpcBo
 
 pub(super) async fn respond(node: &Node, request: Request<GrpcBody>) -> Response<GrpcBody> {
     node.was_called.store(true, Ordering::Relaxed);
-    call(node, request).await.unwrap_or_else(|Ended(outcome, status)| marked(status.into_http(), outcome))
+    let (mut head, body) = request.into_parts();
+    let span = Span::server(head.uri.path(), &mut head.headers);
+    span.set("quorate.node", node.membership.name().as_str());
+    call(node, head, body).await.unwrap_or_else(|Ended(outcome, status)| {
+        span.set("quorate.outcome", outcome.as_str());
+        span.end(status.code());
+        marked(status.into_http(), outcome)
+    })
 }
 
 fn text<'a>(headers: &'a HeaderMap, key: &str) -> Option<Cow<'a, str>> {
@@ -93,8 +101,7 @@ fn for_service(headers: &mut HeaderMap) {
     }
 }
 
-async fn call(node: &Node, request: Request<GrpcBody>) -> Result<Response<GrpcBody>, Ended> {
-    let (mut head, body) = request.into_parts();
+async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<GrpcBody>, Ended> {
     let (headers, method) = (&head.headers, head.uri.path());
     let is_internal = ["/quorate.node.", "/quorate.snapshot."].iter().any(|own| method.starts_with(own));
     let guard = head.extensions.get::<EpochGuard>().filter(|_| !is_internal);

@@ -45,6 +45,9 @@ mod resolver;
 mod round_robin;
 mod single_target;
 mod socket;
+#[cfg(feature = "spans")]
+#[doc(hidden)] // For the router and the sidecar.
+pub mod span;
 mod timeout;
 mod tls;
 mod tracking;
