@@ -4,12 +4,13 @@ use crate::{
     engine::{Error, Shared},
     findings::Kind,
     link::{Link, Outgoing},
+    log::Log,
     mailbox::{Event, Mailbox, Notice, random},
     payload::Payload,
     protocol::{Call, CallId, Durable, Effect, Input, Lag, Message, Replica, Request, RequestKind, Route, Suspended},
     service::{self, succeeds},
     snapshot::{self, Fetched},
-    store::{self, Head, Store, Trim},
+    store::{self, Trim},
 };
 use futures_util::FutureExt as _;
 use quorate::rules::{ids::Storage, sidecar::Condition, time::Timestamp};
@@ -38,7 +39,7 @@ struct Driver {
     shared: Arc<Shared>,
     path: Arc<str>,
     mailbox: Mailbox,
-    head: Head,
+    log: Log,
     /// As last stored.
     durable: Durable,
     /// Whether operators were told that it serves no call.
@@ -61,12 +62,12 @@ pub(crate) async fn run(
     mailbox: Mailbox,
     mut events: mpsc::UnboundedReceiver<Event>,
 ) {
-    let (head, durable, is_blocked, resting, callers, snapshots, own_links, work, fetches) = Default::default();
+    let (durable, is_blocked, resting, callers, snapshots, own_links, work, fetches) = Default::default();
     let mut driver = Driver {
+        log: Log::new(Arc::clone(&shared), Arc::clone(&path)),
         shared,
         path,
         mailbox,
-        head,
         durable,
         is_blocked,
         resting,
@@ -106,7 +107,7 @@ impl Driver {
         events: &mut mpsc::UnboundedReceiver<Event>,
     ) -> io::Result<()> {
         let stored;
-        (self.head, stored) = self.on_disk(|store, path, _| store.load(path)).await?;
+        (self.log.head, stored) = self.log.alone(|store, path, _| store.load(path)).await?;
         self.durable = stored.durable.clone();
         let mut replica = Replica::open(self.shared.name.clone(), stored, random(), suspended);
         let (mut wake, mut reported): (Option<Timestamp>, _) = (None, self.shared.now());
@@ -143,6 +144,7 @@ impl Driver {
                     next = self.carry_out(effect).await?.or(next);
                 }
             }
+            self.log.end_step().await?;
             told.into_iter().for_each(|told| _ = told.send(()));
             if self.shared.now().since(reported) >= REPORT_INTERVAL {
                 reported = self.shared.now();
@@ -159,8 +161,8 @@ impl Driver {
                 Lag::At(index) => index,
                 Lag::AtMost(index) => index.min(self.shared.findings.lags_at(&self.path, &storage).unwrap_or(index)),
             };
-            if let Some(writes) = self.head.index().checked_sub(index).filter(|writes| *writes > 0) {
-                let bytes = self.on_disk(move |store, _, head| store.bytes_after(head, index)).await?;
+            if let Some(writes) = self.log.head.index().checked_sub(index).filter(|writes| *writes > 0) {
+                let bytes = self.log.alone(move |store, _, head| store.bytes_after(head, index)).await?;
                 found.push((storage, index, Condition::Lagging { writes, bytes }));
             }
         }
@@ -170,8 +172,8 @@ impl Driver {
 
     fn verify_if_due(&mut self, route: &Route) {
         let (now, interval) = (self.shared.now(), self.shared.options.verify_interval);
-        if self.head.verified.zip(interval).is_some_and(|(last, interval)| now.since(Timestamp(last)) >= interval) {
-            self.head.verified = Some(now.0);
+        if self.log.head.verified.zip(interval).is_some_and(|(last, interval)| now.since(Timestamp(last)) >= interval) {
+            self.log.head.verified = Some(now.0);
             let (shared, path, route) = (Arc::clone(&self.shared), Arc::clone(&self.path), route.clone());
             // Replicas that differ report that themselves.
             self.shared.spawn(async move { _ = shared.verify(&path, route).await });
@@ -188,7 +190,7 @@ impl Driver {
             self.shared.findings.clear(&self.path, &self.shared.name, Kind::Blocked);
         }
         self.durable = durable.clone();
-        self.on_disk(move |store, path, _| store.persist(path, &durable)).await
+        self.log.alone(move |store, path, _| store.persist(path, &durable)).await
     }
 
     /// The input for an event, with who waits for it.
@@ -211,7 +213,7 @@ impl Driver {
                 Input::Snapshot(ticket, header)
             }
             Event::Trim(Trim { log, expired, excess }) => {
-                (log == self.head.log).then_some(Input::Trim { expired, excess })?
+                (log == self.log.head.log).then_some(Input::Trim { expired, excess })?
             }
             Event::Awaited(input, told) => return Some((input, Some(told))),
             Event::Rest(resting) => {
@@ -220,16 +222,6 @@ impl Driver {
             }
         };
         Some((input, None))
-    }
-
-    async fn on_disk<T: Send + 'static>(
-        &mut self,
-        work: impl FnOnce(&Store, &str, &mut Head) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
-        let (path, mut head) = (Arc::clone(&self.path), std::mem::take(&mut self.head));
-        let done;
-        (done, self.head) = self.shared.blocking(move |store| Ok((work(store, &path, &mut head)?, head))).await?;
-        Ok(done)
     }
 
     fn tell(&mut self, call: CallId, notice: Notice) {
@@ -246,26 +238,22 @@ impl Driver {
 
     /// Returns the effect's result if that is known at once.
     async fn carry_out(&mut self, effect: Effect<Payload>) -> io::Result<Option<Input<Payload>>> {
-        let (shared, path, now) = (Arc::clone(&self.shared), Arc::clone(&self.path), self.shared.now());
+        let (shared, path) = (Arc::clone(&self.shared), Arc::clone(&self.path));
         if matches!(effect, Effect::Release(_) | Effect::Respond(..)) && std::mem::take(&mut self.is_blocked) {
             shared.findings.clear(&path, &shared.name, Kind::Blocked);
         }
         match effect {
             Effect::Persist(durable) => self.persist(durable).await?,
-            Effect::LogIntent => self.on_disk(|store, path, head| store.set_intent(path, head, true)).await?,
-            Effect::DropIntent => self.on_disk(|store, path, head| store.set_intent(path, head, false)).await?,
-            Effect::LogEntry(entry) => {
-                self.on_disk(move |store, path, head| store.append(path, head, now, entry)).await?
-            }
+            Effect::LogIntent => self.log.set_intent(true).await?,
+            Effect::DropIntent => self.log.set_intent(false).await?,
+            Effect::LogEntry(entry) => self.log.append(entry).await?,
             Effect::ResetLog { start, snapshot } => {
                 // A snapshot's ticket is random, and has served as the number of the log while its rows were stored.
                 let log = snapshot.unwrap_or_else(random);
-                self.on_disk(move |store, path, head| store.reset(path, head, log, start)).await?;
+                self.log.alone(move |store, path, head| store.reset(path, head, log, start)).await?;
             }
-            Effect::TrimLog(start) => self.on_disk(move |store, path, head| store.trim(path, head, start)).await?,
-            Effect::FindRequest(id) => {
-                return Ok(Some(Input::Found(self.on_disk(move |store, _, head| store.response(head.log, id)).await?)));
-            }
+            Effect::TrimLog(start) => self.log.alone(move |store, path, head| store.trim(path, head, start)).await?,
+            Effect::FindRequest(id) => return Ok(Some(Input::Found(self.log.find(id).await?))),
             Effect::Execute { request, is_replay } => {
                 self.work
                     .spawn(async move { Input::Executed(service::execute(&shared, &path, &request, is_replay).await) });
@@ -279,7 +267,7 @@ impl Driver {
                 self.work.spawn(ended.map(move |_| Input::ExportFixed(call)));
                 self.finish(
                     call,
-                    Ok(Notice::Export { header, responses: shared.store.responses(self.head.log), pause }),
+                    Ok(Notice::Export { header, responses: shared.store.responses(self.log.head.log), pause }),
                 );
             }
             Effect::FetchSnapshot(ticket, claim) => {
@@ -294,7 +282,7 @@ impl Driver {
                 if let Some(Snapshot::Fetching(fetching)) = self.snapshots.remove(&ticket) {
                     fetching.abort();
                 }
-                self.on_disk(move |store, _, _| store.discard_responses(ticket)).await?;
+                self.log.alone(move |store, _, _| store.discard_responses(ticket)).await?;
             }
             Effect::Import(ticket) => {
                 let Some(Snapshot::Arrived(stream)) = self.snapshots.remove(&ticket) else {
@@ -306,7 +294,7 @@ impl Driver {
                 });
             }
             Effect::Remove => {
-                self.on_disk(|store, path, head| store.purge(path, head)).await?;
+                self.log.alone(|store, path, head| store.purge(path, head)).await?;
                 self.work.spawn(async move {
                     Input::Removed(succeeds(&shared, &path, "removal", shared.snapshots.remove(&path)).await)
                 });
@@ -317,7 +305,7 @@ impl Driver {
                 shared.findings.set(&path, &shared.name, Condition::Diverged { method });
             }
             Effect::Outvoted(index) => {
-                let entry = self.on_disk(move |store, _, head| store.entries(head.log, index..index + 1)).await;
+                let entry = self.log.entries(index..index + 1).await;
                 let method = entry.ok().and_then(|mut entry| Some(entry.pop()?.write?.request.method));
                 tracing::error!(path = &*path, method, "the replicas agree on another result than this primary's");
                 let method = method.filter(|method| method != service::VERIFY);
@@ -346,11 +334,9 @@ impl Driver {
     }
 
     async fn send(&mut self, to: Storage, message: Message<Range<u64>>, is_throttled: bool) -> io::Result<()> {
-        let (mut indexes, mut entries) = (0..0, Vec::new());
+        let mut indexes = 0..0;
         let message = message.map(|of_message| indexes = of_message);
-        if !indexes.is_empty() {
-            entries = self.on_disk(|store, _, head| store.entries(head.log, indexes)).await?;
-        }
+        let entries = self.log.entries(indexes).await?;
         let way = (to, is_throttled);
         if entries.iter().map(store::size).sum::<u64>() > SHARED_BYTES_MAX && !self.own_links.contains_key(&way) {
             self.own_links.insert(way.clone(), Link::to(&self.shared, way.0.clone()));

@@ -11,7 +11,7 @@ use crate::{
     repositories::Repositories,
     service::{self, Service},
     snapshot::{self, Snapshots, TRANSFERS_MAX},
-    store::{Store, Sweeper},
+    store::{Batches, Store, Sweeper},
     throttle::Throttle,
     wire::{self, Hello},
 };
@@ -96,6 +96,7 @@ pub(crate) struct Shared {
     pub(crate) name: Storage,
     pub(crate) options: Options,
     pub(crate) store: Arc<Store>,
+    pub(crate) batches: Batches,
     pub(crate) service: Service,
     pub(crate) snapshots: Arc<dyn Snapshots>,
     pub(crate) network: Arc<dyn Network>,
@@ -202,16 +203,19 @@ impl Engine {
         let boot = options.boot.clone().or_else(|| std::fs::read_to_string(BOOT_ID).ok());
         let boot = boot.unwrap_or_else(|| random().to_string());
         let store = Store::open(directory, boot)
+            .map(Arc::new)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
         let (Ports { service, snapshots, network, epochs, supervisors }, (_is_open, is_open)) =
             (ports, watch::channel(()));
+        let (batches, run_batches) = Batches::new(Arc::clone(&store));
         let shared = Arc::new(Shared {
             name,
             snapshot_rate: Throttle::new(options.snapshot_bytes_per_second),
             replay_rate: Throttle::new(options.snapshot_bytes_per_second),
             options,
             opened_at: store.time()?,
-            store: Arc::new(store),
+            store,
+            batches,
             service: service::boxed(service),
             snapshots,
             network,
@@ -227,6 +231,7 @@ impl Engine {
             opened: Instant::now(),
             is_open,
         });
+        shared.spawn(run_batches);
         shared.spawn(sweep(Arc::clone(&shared)));
         Ok(Self { shared, _is_open })
     }

@@ -11,7 +11,7 @@
 //! | `repositories`, `mailbox` | which repositories have a task, what idle ones keep, and how events reach them |
 //! | `driver` | the task of one repository, which carries out the protocol's effects |
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
-//! | `store` | the logs and request tables on disk, and their expiry |
+//! | `log`, `store` | one repository's log; the logs and request tables of all on disk, and their expiry |
 //! | `link`, `wire`, `throttle` | streams between engines, their format and their rate |
 //! | `snapshot` | whole repositories: export, import, transfer and backups |
 //! | `findings` | lag, imports and divergence, for operators |
@@ -23,6 +23,7 @@ mod driver;
 mod engine;
 mod findings;
 mod link;
+mod log;
 mod mailbox;
 mod node;
 mod options;

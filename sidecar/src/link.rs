@@ -14,6 +14,7 @@ use std::{io, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream},
     sync::mpsc,
+    task::yield_now,
     time::{Instant, timeout},
 };
 
@@ -113,6 +114,10 @@ async fn pump(
             for payload in payloads(&mut entry) {
                 wire::write_body(&mut stream, payload, rate).await?;
             }
+        }
+        if queue.is_empty() {
+            // Other repositories may be ready, too.
+            yield_now().await;
         }
         if queue.is_empty() {
             unless_stalled(stream.flush()).await?;

@@ -15,11 +15,13 @@
 //!
 //! Times are on a clock that runs only while the store is open. A step of the wall clock would let responses expire before their retries.
 
+mod batches;
 mod expiry;
 
 #[cfg(test)]
 mod tests;
 
+pub(crate) use batches::Batches;
 pub(crate) use expiry::{Sweeper, Trim};
 
 use crate::{
@@ -75,6 +77,10 @@ pub(crate) struct Head {
 }
 
 impl Head {
+    pub(crate) fn has_intent(&self) -> bool {
+        self.has_intent
+    }
+
     pub(crate) fn index(&self) -> u64 {
         self.history.as_ref().map_or(0, |history| history.head().index)
     }
