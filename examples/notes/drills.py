@@ -77,6 +77,8 @@ class Drills:
         "restart",
         "rolling",
         "kill",
+        "silent",
+        "busy",
         "empty",
         "database",
         "large",
@@ -169,6 +171,36 @@ class Drills:
             self.check()
             moment = "after a commit, before its response" if during else "between writes"
             yield f"{which}, {moment}: {latency}; {self.cluster.imports() - imports} snapshots"
+
+    def silent(self):
+        """The primary's sidecar and service freeze, as if their machine had lost power."""
+        for _ in range(5):
+            node, start = self.cluster.primary(), time.monotonic()
+            pids = [self.cluster.pid(node, which) for which in ("sidecar", "service")]
+            try:
+                for pid in pids:
+                    os.kill(pid, signal.SIGSTOP)
+                wait(f"{node} is replaced", lambda node=node: self.cluster.primary() not in (node, None))
+                latency = self.client.latency(start)
+            finally:
+                for pid in pids:
+                    os.kill(pid, signal.SIGCONT)
+            wait(f"{node} is healthy", lambda node=node: self.cluster.healthy(node))
+            self.check()
+            yield f"{node}: {latency}"
+
+    def busy(self):
+        """Nothing fails, but six busy loops share the machine."""
+
+        def logged():
+            text = "".join(log.read_text() for log in self.cluster.folder.glob("s?.log"))
+            return text.count('opinion="down"'), text.count("primary node changed")
+
+        before, loop = logged(), ["timeout", str(self.given.busy), "sh", "-c", "while :; do :; done"]
+        for process in [subprocess.Popen(loop) for _ in range(6)]:
+            process.wait()
+        votes, failovers = (now - then for now, then in zip(logged(), before, strict=True))
+        yield f"{votes} false opinions and {failovers} false failovers in {self.given.busy} s"
 
     def empty(self):
         node = self.cluster.replica()
@@ -309,6 +341,7 @@ def main():
     arguments.add_argument("--megabytes", type=int, default=400, help="the tenant's size (%(default)s)")
     arguments.add_argument("--upload", type=int, default=100, help="the upload's size in MB (%(default)s)")
     arguments.add_argument("--outage", type=int, default=300, help="seconds without PostgreSQL (%(default)s)")
+    arguments.add_argument("--busy", type=int, default=60, help="seconds beside busy loops (%(default)s)")
     given = arguments.parse_intermixed_args()
     if unknown := set(given.drills) - set(Drills.NAMES):
         arguments.error(f"no such drill: {', '.join(unknown)}")

@@ -337,6 +337,10 @@ impl Driver {
         let mut indexes = 0..0;
         let message = message.map(|of_message| indexes = of_message);
         let entries = self.log.entries(indexes).await?;
+        if self.shared.silent.contains(&to) {
+            // The message is sent all the same: the node may be back.
+            self.mailbox.input(Input::Disconnected(to.clone()));
+        }
         let way = (to, is_throttled);
         if entries.iter().map(store::size).sum::<u64>() > SHARED_BYTES_MAX && !self.own_links.contains_key(&way) {
             self.own_links.insert(way.clone(), Link::to(&self.shared, way.0.clone()));

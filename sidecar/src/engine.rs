@@ -2,7 +2,7 @@
 
 use crate::{
     findings::Findings,
-    link::{self, Link, Network, Stream},
+    link::{self, Link, Network, SilentPeers, Stream},
     mailbox::{Caller, Event, Notice, random},
     options::Options,
     payload::{Body, Incomplete, Payload},
@@ -112,6 +112,7 @@ pub(crate) struct Shared {
     pub(crate) imports: Arc<Semaphore>,
     pub(crate) snapshot_rate: Throttle,
     pub(crate) replay_rate: Throttle,
+    pub(crate) silent: SilentPeers,
     links: Mutex<HashMap<(Storage, bool), Link>>,
     /// The same moment on the monotonic clock and on the store's.
     opened: Instant,
@@ -227,6 +228,7 @@ impl Engine {
             repositories: Repositories::default(),
             exports: Semaphore::new(TRANSFERS_MAX),
             imports: Arc::new(Semaphore::new(TRANSFERS_MAX)),
+            silent: SilentPeers::default(),
             links: Mutex::default(),
             opened: Instant::now(),
             is_open,
@@ -280,6 +282,12 @@ impl Engine {
             Order::Reply(id, reply) => Input::Reply(id, reply),
             Order::Import(claim, replaces) => Input::Import(claim, replaces),
         });
+    }
+
+    /// Supervisors get no response from this node. It counts as disconnected until it sends a message, so no call waits for it.
+    pub fn mark_silent(&self, peer: Storage) {
+        self.shared.silent.add(peer.clone());
+        self.shared.repositories.disconnected(None, &peer);
     }
 
     /// Carries out a supervisor's command.

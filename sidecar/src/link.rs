@@ -10,7 +10,12 @@ use crate::{
 };
 use futures_util::future::{BoxFuture, OptionFuture};
 use quorate::rules::{backoff::Backoff, ids::Storage, sidecar::Condition};
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream},
     sync::mpsc,
@@ -21,6 +26,8 @@ use tokio::{
 const QUEUE_MAX: usize = 4_096;
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
+/// After this time the keepalive has closed the streams to a silent node.
+const SILENT_FOR: Duration = Duration::from_secs(5);
 
 /// A reliable byte stream in both directions.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -54,6 +61,26 @@ pub(crate) async fn open(shared: &Shared, to: &Storage, hello: &Hello) -> io::Re
     wire::write(&mut stream, hello).await?;
     unless_stalled(stream.flush()).await?;
     Ok(stream)
+}
+
+/// The nodes that supervisors have reported as silent, and since when.
+#[derive(Default)]
+pub(crate) struct SilentPeers(Mutex<BTreeMap<Storage, Instant>>);
+
+impl SilentPeers {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<Storage, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn add(&self, peer: Storage) {
+        let mut all = self.all();
+        all.retain(|_, since| since.elapsed() < SILENT_FOR);
+        all.insert(peer, Instant::now());
+    }
+
+    pub(crate) fn contains(&self, peer: &Storage) -> bool {
+        self.all().get(peer).is_some_and(|since| since.elapsed() < SILENT_FOR)
+    }
 }
 
 /// One stream, opened when it is needed. It closes with the last clone.
@@ -152,6 +179,7 @@ pub(crate) async fn receive(shared: &Arc<Shared>, from: Storage, mut stream: Buf
             }
             entries.push(entry);
         }
+        shared.silent.all().remove(&from);
         shared.repositories.mailbox(shared, &path).message(from.clone(), message.map(|()| entries));
     }
 }

@@ -107,7 +107,7 @@ pub(crate) fn play(seed: u64, plan: &Plan, folder: &Path, is_printed: bool) -> R
     ended
 }
 
-fn config(plan: &Plan) -> Config {
+fn config(seed: u64, plan: &Plan) -> Config {
     let mut config = Config::new(Profile::Default, "sqlite:unused");
     let mut cluster = VirtualStorageConfig::new(virtual_storage());
     for number in 1..=plan.configured() {
@@ -117,6 +117,10 @@ fn config(plan: &Plan) -> Config {
     config.graceful_stop_timeout = Duration::from_secs(2);
     // Small caches, which are searched whenever a primary changes.
     config.feed.entries = 100;
+    // The probes of the default take most of a history's time.
+    if !seed.is_multiple_of(7) {
+        config.sidecars.timeout = Duration::ZERO;
+    }
     config.virtual_storages = vec![cluster];
     config
 }
@@ -173,7 +177,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         records: records.clone(),
         database: database.clone(),
         repositories: repositories.clone(),
-        config: config(plan),
+        config: config(seed, plan),
         router,
         replication,
         running: Arc::default(),

@@ -15,6 +15,7 @@ use crate::{
             consensus::Consensus,
             error_tracker::Trips,
             evidence::Evidence,
+            pace::Pace,
             recusal::RecusalReason,
             voter::{RegistrationProblem, SettingsInForce},
         },
@@ -69,18 +70,21 @@ pub struct NodeState {
     pub(super) names: NameCheck,
     /// Where the reasons of probe results are stored.
     pub(super) reasons: ProbeReasons,
+    /// Says whether the node is a sidecar.
+    pub(super) logs: EpochLogs,
+    /// Replaces the node's settings while it is a sidecar that is up.
+    pub(crate) sidecar_pace: Option<Pace>,
     trips: Arc<watch::Sender<Trips>>,
 }
 
 impl NodeState {
     /// State for a node of this supervisor.
     pub(crate) fn within(state: &SharedState) -> Self {
-        Self { reasons: state.reasons.clone(), ..Self::default() }
+        Self { reasons: state.reasons.clone(), logs: state.epoch_logs.clone(), ..Self::default() }
     }
     /// State for another node of the same supervisor, with the same clock and probe limit.
     pub(crate) fn another(&self) -> Self {
-        let Self { clock, limiter, names, reasons, trips: _ } = self.clone();
-        Self { clock, limiter, names, reasons, trips: Arc::default() }
+        Self { trips: Arc::default(), ..self.clone() }
     }
     pub(super) fn trips(&self) -> Trips {
         *self.trips.borrow()

@@ -63,6 +63,8 @@ pub struct Config {
     pub database: DatabaseConfig,
     /// How nodes are probed.
     pub health: HealthConfig,
+    /// What differs for nodes that are sidecars.
+    pub sidecars: SidecarConfig,
     /// How primaries are elected. Use the same values for all supervisors of a cluster. Different values lose no data,
     /// because writes are fenced by the repository's row in the database. But supervisors may then move a primary by
     /// different rules, and one with strategy `local` ignores the others.
@@ -162,6 +164,15 @@ impl HealthConfig {
     pub fn recusal(&self) -> Limits {
         Limits::of(self.stall_limit, self.interval, self.timeout, self.thresholds.fall)
     }
+}
+
+/// What differs for nodes that are sidecars.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SidecarConfig {
+    /// The time within which a silent sidecar is voted down. Default 400 ms; not used in profile `praefect`. [`HealthConfig`] applies
+    /// instead if this is zero or slower.
+    pub timeout: Duration,
 }
 
 /// How primaries are elected.
@@ -323,6 +334,7 @@ impl Config {
                 tls_key: None,
                 tls_server_name: None,
             },
+            sidecars: SidecarConfig { timeout: ms(400) },
             failover: match profile {
                 Profile::Default | Profile::Lan => FailoverConfig::default(),
                 Profile::Praefect => FailoverConfig { settle_batch: 0, ..FailoverConfig::default() },

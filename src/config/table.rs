@@ -292,6 +292,14 @@ const GENERAL: &[Key<Draft>] = &[
     .live()
     .unused_by_praefect(),
     FileKey::new(
+        "health.sidecar_timeout",
+        Time(|draft| &mut draft.config.sidecars.timeout, 0, HOUR),
+        "Time within which a sidecar that has gone silent is voted down, in place of `interval`, `timeout` and `fall`. Those apply \
+         if this is 0 or slower. Raise it if machines pause for 70 % of it, as in a live migration or under a CPU limit.",
+    )
+    .live()
+    .unused_by_praefect(),
+    FileKey::new(
         "health.connect_timeout",
         Time(|draft| &mut draft.config.health.connect_timeout, 1, HOUR),
         "Maximum time to connect to a node.",

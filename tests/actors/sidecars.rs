@@ -1,6 +1,6 @@
 //! The supervisor's end of the control streams. The sidecars are scripts.
 
-use crate::world::{LIMIT, World, ms, path, storage, vs};
+use crate::world::{LIMIT, World, ms, path, storage, verdict, vs};
 use futures_util::{
     StreamExt as _,
     future::BoxFuture,
@@ -11,7 +11,8 @@ use quorate::{
     config::Secret,
     rules::{
         epoch::log::EpochLog,
-        health::evidence::{Evidence, LocalFault},
+        health::{Evidence, Hard, LocalFault, Verdict},
+        ids::Storage,
         settings::Profile,
         sidecar::{Claim, FromSidecar, Order, Reply, Report, Request, RequestKind, ToSidecar},
     },
@@ -35,6 +36,7 @@ struct Sidecar {
     nodes: ScriptedTransport,
     request: Request,
     replies: Arc<Mutex<Vec<Reply>>>,
+    silent: Arc<Mutex<Vec<Storage>>>,
 }
 
 impl Transport for Sidecar {
@@ -49,7 +51,7 @@ impl Transport for Sidecar {
         _: &u64,
         messages: BoxStream<'static, ToSidecar>,
     ) -> BoxStream<'static, Result<FromSidecar, String>> {
-        let Self { request, replies, .. } = self.clone();
+        let Self { request, replies, silent, .. } = self.clone();
         let respond = move |message| match message {
             ToSidecar::Heartbeat { .. } => {
                 let (problem, findings, totals, blocked) = Default::default();
@@ -59,6 +61,10 @@ impl Transport for Sidecar {
             }
             ToSidecar::Order(_, Order::Reply(_, reply)) => {
                 replies.lock().unwrap().push(reply);
+                Vec::new()
+            }
+            ToSidecar::Silent(node) => {
+                silent.lock().unwrap().push(node);
                 Vec::new()
             }
             _ => Vec::new(),
@@ -77,7 +83,8 @@ impl Sidecar {
         first.repository_create(&new).await.unwrap();
         let claim = Claim::of(&first.repository(&path("r")).await.unwrap().facts).unwrap();
         first.stop().await;
-        Self { nodes: world.transport.clone(), request: Request { claim, id: 1, kind }, replies: Arc::default() }
+        let (replies, silent) = Default::default();
+        Self { nodes: world.transport.clone(), request: Request { claim, id: 1, kind }, replies, silent }
     }
 
     fn was_served(&self) -> bool {
@@ -109,6 +116,61 @@ async fn a_primary_that_asks_gets_the_present_route_for_its_write_quorum() {
     let Some(Reply::Route(route)) = sidecar.replies.lock().unwrap().pop() else { panic!("no route") };
     assert_eq!((route.claim, route.copies, route.demanded), (sidecar.request.claim, 3, Some(3)));
     assert_eq!(route.hosts, ["g1", "g2", "g3"].map(storage).into());
+}
+
+/// A supervisor whose node `g1` is a sidecar that it has probed for a while.
+async fn beside_a_sidecar(world: &World) -> Supervisor<u64> {
+    world.node("g1").epoch_log(None, EpochLog { id: Some(LOG.parse().unwrap()), highest: None });
+    let one = world.supervisor("s1").await;
+    wait::until("it is probed", LIMIT, || world.node("g1").probes().len() > 3).await;
+    one
+}
+
+async fn time_until_down(world: &World, one: &Supervisor<u64>, node: &str) -> std::time::Duration {
+    let began = tokio::time::Instant::now();
+    world.node(node).takes(LIMIT);
+    verdict(one, node, Verdict::Unhealthy).await;
+    world.node(node).takes(ms(0));
+    let took = began.elapsed();
+    verdict(one, node, Verdict::Healthy).await;
+    took
+}
+
+#[actix::test]
+async fn a_silent_sidecar_is_down_within_its_timeout_and_other_nodes_get_longer() {
+    let world = World::new(Profile::Default);
+    let one = beside_a_sidecar(&world).await;
+    for (node, expected) in [("g1", ms(280)..ms(400)), ("g2", ms(900)..ms(1_800)), ("g1", ms(280)..ms(400))] {
+        let took = time_until_down(&world, &one, node).await;
+        assert!(expected.contains(&took), "{node}: {took:?}");
+    }
+}
+
+#[actix::test]
+async fn a_reload_gives_sidecars_the_time_of_other_nodes() {
+    let world = World::new(Profile::Default);
+    let (one, mut config) = (beside_a_sidecar(&world).await, world.config("s1"));
+    config.sidecars.timeout = ms(0);
+    one.reload(config).await.unwrap();
+    assert!(time_until_down(&world, &one, "g1").await >= ms(900));
+}
+
+#[actix::test]
+async fn sidecars_are_told_of_a_silent_node_and_not_of_one_that_stops() {
+    let world = World::new(Profile::Default);
+    for node in ["g2", "g3"] {
+        world
+            .node(node)
+            .epoch_log(None, EpochLog { id: Some(format!("sidecar-{node}").parse().unwrap()), highest: None });
+    }
+    let sidecar = Sidecar::asking_for(&world, RequestKind::InSync).await;
+    let one = Supervisor::assemble(world.config("s1"), Ports::new(world.store.clone(), sidecar.clone())).await.unwrap();
+    wait::until("the streams are open", LIMIT, || sidecar.was_served()).await;
+    world.node("g2").answers(Evidence::Hard(Hard::NotServing));
+    verdict(&one, "g2", Verdict::Unhealthy).await;
+    world.node("g3").takes(LIMIT);
+    wait::until("both others are told", LIMIT, || sidecar.silent.lock().unwrap().len() >= 2).await;
+    assert_eq!(*sidecar.silent.lock().unwrap(), ["g3", "g3"].map(storage));
 }
 
 /// A connection to the database that panics in its first acknowledgement.

@@ -276,9 +276,11 @@ fn configuration(
 ) -> String {
     let node =
         |node: &Node| format!("    {{ storage = \"{}\", address = \"tcp://{}\" }},\n", node.storage, node.address);
+    // An unoptimized sidecar can be too busy to respond for longer than the default allows.
+    let health = if cfg!(debug_assertions) { "health.sidecar_timeout = \"0s\"\n" } else { "" };
     // Debug form is valid TOML for text: quotes and backslashes are escaped.
     format!(
-        "name = {name:?}\ndatabase.url = {database:?}\n\n[server]\nsocket = {socket:?}\nlisten = \"127.0.0.1:{port}\"\n\
+        "name = {name:?}\ndatabase.url = {database:?}\n{health}\n[server]\nsocket = {socket:?}\nlisten = \"127.0.0.1:{port}\"\n\
          local_viewers = true\n\n[router]\nlisten = \"127.0.0.1:{router}\"\n{routing}\n\n\
          [[virtual_storage]]\nname = {VIRTUAL_STORAGE:?}\nnode = [\n{}]\n",
         nodes.iter().map(node).collect::<String>(),

@@ -237,7 +237,7 @@ database.url = "postgres://postgres@%s/postgres"
 consensus.expected_supervisors = 3
 start_timeout = "10m" # A fault may keep the database away.
 # With the defaults a busy machine has no healthy nodes.
-health = { timeout = "1s", connect_timeout = "1s", stall_limit = "2s" }
+health = { timeout = "1s", connect_timeout = "1s", stall_limit = "2s", sidecar_timeout = "2s" }
 server.socket = %q
 router = { listen = %q, plaintext = true }
 

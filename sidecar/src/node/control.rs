@@ -131,6 +131,7 @@ async fn serve(
                 while tasks.try_join_next().is_some() {}
                 commands.retain(|_, task| !task.is_finished());
             }
+            ToSidecar::Silent(peer) => node.engine.mark_silent(peer),
             ToSidecar::Order(path, order) => {
                 node.supervisors.with(number, |Supervisor { awaited, .. }| match &order {
                     Order::Reply(id, _) if awaited.get(&*path) != Some(id) => {}

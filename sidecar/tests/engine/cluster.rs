@@ -174,6 +174,8 @@ pub struct Node {
     pub name: Storage,
     pub service: Service,
     pub directory: TempDir,
+    /// While it is set, new streams to the node end here and are never read.
+    pub unread: Mutex<Option<Vec<tokio::io::DuplexStream>>>,
     engine: Mutex<Option<Arc<Engine>>>,
 }
 
@@ -196,8 +198,14 @@ struct Pipes(Weak<Cluster>);
 impl Network for Pipes {
     fn connect(&self, to: &Storage) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let (here, there) = tokio::io::duplex(256 * 1_024);
-        let accepted =
-            self.0.upgrade().and_then(|cluster| cluster.named(to)).map(|engine| engine.accept(Box::new(there)));
+        let accepted = self.0.upgrade().and_then(|cluster| {
+            let node = cluster.nodes.iter().find(|node| node.name == *to)?;
+            match node.unread.lock().unwrap().as_mut() {
+                Some(unread) => unread.push(there),
+                None => cluster.named(to)?.accept(Box::new(there)),
+            }
+            Some(())
+        });
         Box::pin(async move { accepted.map(|()| Box::new(here) as _).ok_or(io::ErrorKind::ConnectionRefused.into()) })
     }
 }
@@ -235,8 +243,8 @@ pub async fn received(response: Response<Body>) -> (u32, String) {
 impl Cluster {
     pub async fn start(change: impl FnOnce(&mut Options)) -> Arc<Cluster> {
         let node = |name: &str| {
-            let (directory, engine) = (tempfile::tempdir().unwrap(), Mutex::default());
-            Node { name: name.parse().unwrap(), service: Service::new(), directory, engine }
+            let (directory, (unread, engine)) = (tempfile::tempdir().unwrap(), Default::default());
+            Node { name: name.parse().unwrap(), service: Service::new(), directory, unread, engine }
         };
         let (rows, is_database_down, mut options) = Default::default();
         change(&mut options);

@@ -3,6 +3,7 @@
 mod backups;
 mod cluster;
 mod commands;
+mod failovers;
 
 use bytes::Bytes;
 use cluster::{Cluster, LIMIT, Node, request, text, until, upload};
@@ -50,6 +51,7 @@ async fn replicas_get_a_write_with_the_same_metadata_time_and_seed_and_without_i
     let mut write = request("Append", "a", text("second"));
     write.headers_mut().insert("authorization", "Bearer x".parse().unwrap());
     write.headers_mut().insert("grpc-timeout", "1m".parse().unwrap());
+    write.headers_mut().insert("traceparent", format!("00-{:032x}-{:016x}-01", 7, 9).parse().unwrap());
     assert_eq!(cluster.attempt(1, None, write).await.unwrap(), (0, "2".to_owned()));
     cluster.settle("a").await;
     let mut seen = cluster.nodes.each_ref().map(|node| node.service.last_write.lock().unwrap().clone());
@@ -59,7 +61,7 @@ async fn replicas_get_a_write_with_the_same_metadata_time_and_seed_and_without_i
     );
     let mut keys: Vec<_> = seen[0].keys().map(|key| key.as_str()).collect();
     keys.sort_unstable();
-    assert_eq!(keys, ["authorization", "quorate-path", "quorate-seed", "quorate-time"]);
+    assert_eq!(keys, ["authorization", "quorate-path", "quorate-seed", "quorate-time", "traceparent"]);
     assert!(seen.iter().all(|headers| *headers == seen[0]));
 }
 

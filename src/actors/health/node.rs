@@ -12,6 +12,7 @@ use crate::{
         health::{
             error_tracker::{ErrorLimits, Traffic},
             evidence::{Evidence, LocalFault, Opinion, Soft, Thresholds},
+            pace::Pace,
             prober::{Effect, Input, Prober, Via},
             stream::HealthStreamEvent,
             timeouts::ProbeTimeouts,
@@ -80,6 +81,8 @@ debug_fields!(NodeSpec { node });
 pub struct NodeActor {
     spec: NodeSpec,
     prober: Prober,
+    /// Applies instead of the specification's settings.
+    sidecar_pace: Option<Pace>,
     last: Option<Evidence>,
     /// Whether in the last probe only this node's name did not resolve.
     only_ours_unresolved: bool,
@@ -111,6 +114,7 @@ impl NodeActor {
         Self {
             spec,
             prober,
+            sidecar_pace: None,
             last: None,
             only_ours_unresolved: false,
             reported: Opinion::None,
@@ -191,6 +195,18 @@ impl NodeActor {
                 }
             }
         }
+        if self.reconfigure_prober(false) {
+            self.schedule(Duration::ZERO, ctx);
+        }
+    }
+
+    /// Gives the prober the settings that apply now. Returns whether a sidecar's pace has begun, changed or ended.
+    fn reconfigure_prober(&mut self, moved: bool) -> bool {
+        let NodeSpec { node, thresholds, patience, errors, cell, .. } = &self.spec;
+        let pace = cell.sidecar_pace.filter(|_| self.prober.opinion() == Opinion::Up && cell.logs.is_of_sidecar(node));
+        let (thresholds, timeouts) = pace.map_or((*thresholds, *patience), |pace| (pace.thresholds, pace.timeouts));
+        self.prober.reconfigure(thresholds, timeouts, *errors, moved);
+        std::mem::replace(&mut self.sidecar_pace, pace) != pace
     }
 
     /// Waits for the next event of the health stream. If several arrive, only the latest is used.
@@ -322,6 +338,7 @@ impl NodeActor {
         }
         // A probe that waits for a permit sets the timer itself.
         let Some(interval) = self.spec.interval.filter(|_| !self.waiting_for_permit) else { return };
+        let interval = self.sidecar_pace.map_or(interval, |pace| pace.interval);
         let now = self.spec.cell.clock.now();
         let regular = aligned(now, jittered(interval).saturating_sub(waited), interval / MOMENTS);
         let unknown = self.is_unknown();
@@ -403,7 +420,7 @@ impl Handler<Reconfigure<NodeSpec>> for NodeActor {
         let before = std::mem::replace(&mut self.spec, spec);
         let moved = !Arc::ptr_eq(&before.probe, &self.spec.probe);
         self.spec.cell.names.add(&self.spec.node, &self.spec.probe);
-        self.prober.reconfigure(self.spec.thresholds, self.spec.patience, self.spec.errors, moved);
+        let has_new_pace = self.reconfigure_prober(moved);
         if self.prober.reconfigure_stream(self.spec.cell.clock.now(), self.spec.watch, moved) {
             self.close_health_stream();
         }
@@ -414,7 +431,7 @@ impl Handler<Reconfigure<NodeSpec>> for NodeActor {
         }
         self.watch_traffic(ctx);
         let times = |spec: &NodeSpec| (spec.interval, spec.bootstrap_interval);
-        if !moved && times(&before) == times(&self.spec) {
+        if !moved && !has_new_pace && times(&before) == times(&self.spec) {
             return;
         }
         if let Some(round) = self.round_open.filter(|_| moved) {

@@ -199,6 +199,7 @@ fn samples(password: &str) -> Vec<Sample<'_>> {
         ("health.bootstrap_interval", "50ms", |c| format!("{:?}", c.health.bootstrap_interval), "50ms"),
         ("health.service", "s.v1.R", |c| first(c).address.clone(), "tcp://a:1?service=s.v1.R"),
         ("health.watch", "false", |c| c.health.watch.to_string(), "false"),
+        ("health.sidecar_timeout", "1s", |c| format!("{:?}", c.sidecars.timeout), "1s"),
         ("health.stall_limit", "80ms", |c| format!("{:?}", c.health.stall_limit), "80ms"),
         ("health.timeout", "200ms", |c| format!("{:?}", c.health.timeout), "200ms"),
         ("health.timeout_floor", "150ms", |c| format!("{:?}", c.health.timeout_floor), "Some(150ms)"),

@@ -13,6 +13,8 @@ pub mod consensus;
 pub mod error_tracker;
 #[doc(hidden)]
 pub mod evidence;
+#[cfg(feature = "runtime")]
+pub(crate) mod pace;
 #[doc(hidden)]
 pub mod prober;
 #[doc(hidden)]

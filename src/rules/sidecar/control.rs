@@ -21,6 +21,8 @@ pub enum ToSidecar {
         /// Whether this supervisor expects to carry out the sidecar's requests.
         is_deciding: bool,
     },
+    /// This node has just been voted down, and its probes time out. Has no response.
+    Silent(Storage),
     /// Has no response.
     Order(String, Order),
     /// The response is [`FromSidecar::Done`] with this number.

@@ -13,7 +13,10 @@ use crate::{
         control::Leave,
         health::{CheckHealth, GetNodeHealth, NodeReport, RoundReport, Suspected, Tick, VotesChanged},
     },
-    rules::ids::{NodeId, SupervisorName},
+    rules::{
+        health::pace::Pace,
+        ids::{NodeId, SupervisorName},
+    },
     store::{HealthStore, StoredSettings},
     telemetry::{HEALTH_MANAGER, Meter, ProbeRecorder},
     transport::{EpochLogs, Fences, HealthProbe, LatencyRecorder, TrafficErrors},
@@ -357,5 +360,8 @@ fn with_timing(mut spec: NodeSpec, config: &Config, in_rounds: bool) -> NodeSpec
     spec.bootstrap_interval = health.bootstrap_interval;
     spec.errors = health.errors;
     spec.watch = health.watch && !in_rounds;
+    let pace = Pace { interval: health.interval, thresholds: spec.thresholds, timeouts: spec.patience };
+    let nodes = config.virtual_storages.iter().map(|cluster| cluster.nodes.len()).sum();
+    spec.cell.sidecar_pace = pace.of_sidecar(config.sidecars.timeout, nodes).filter(|_| !in_rounds);
     spec
 }

@@ -189,6 +189,7 @@ fn relevant_config(config: &Config) -> Config {
         name: config.name.clone(),
         listen: config.listen.clone(),
         health: config.health.clone(),
+        sidecars: config.sidecars,
         heartbeat: config.heartbeat,
         start_timeout: config.start_timeout,
         request_timeout: config.request_timeout,

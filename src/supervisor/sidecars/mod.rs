@@ -5,6 +5,7 @@
 
 mod backup;
 mod requests;
+mod silence;
 mod streams;
 
 pub(super) use streams::Streams;

@@ -101,6 +101,13 @@ impl Streams {
         self.with(node, |sidecar| sidecar.send(ToSidecar::Order(path.to_owned(), order)));
     }
 
+    /// Tells the other sidecars of its virtual storage. One that misses it waits for its timeouts.
+    pub(super) fn announce_silence(&self, of: &NodeId) {
+        let all = self.all();
+        let others = all.get(&of.virtual_storage).into_iter().flatten().filter(|(node, _)| *node != of);
+        others.for_each(|(_, sidecar)| _ = sidecar.send(ToSidecar::Silent(of.storage.clone())));
+    }
+
     /// Why its last stream has ended, until a new one has a report.
     pub(in crate::supervisor) fn failure(&self, node: &NodeId) -> Option<String> {
         self.with(node, |sidecar| sidecar.report.as_ref().err().filter(|why| *why != NOT_CONNECTED).cloned())
@@ -131,6 +138,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let (weak, streams, ended) = (self.downgrade(), Arc::clone(&self.inner.sidecars), self.until_ended());
         let (mut nodes, logs) = (self.inner.nodes.subscribe(), self.inner.shared.epoch_logs.clone());
         let meter = self.inner.meter.clone();
+        self.announce_silent_sidecars();
         tokio::spawn(async move {
             let (mut ended, mut recorded, mut new) =
                 (pin!(ended), logs.recorded.subscribe(), logs.new_sidecars.subscribe());
