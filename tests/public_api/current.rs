@@ -75,6 +75,7 @@ use quorate::config::PREFIX as _;
 use quorate::config::Problem as _;
 use quorate::config::Renewed as _;
 use quorate::config::Secret as _;
+use quorate::config::SidecarConfig as _;
 use quorate::config::VirtualStorageConfig as _;
 use quorate::config::read_file as _;
 use quorate::config::read_text_file as _;
@@ -472,6 +473,9 @@ use quorate::telemetry::metrics::NODE_LATENCY as _;
 use quorate::telemetry::metrics::NODE_PENALTY as _;
 use quorate::telemetry::metrics::NODE_VERDICT as _;
 use quorate::telemetry::metrics::NODE_VOTES as _;
+use quorate::telemetry::metrics::PLACEMENT_MOVES as _;
+use quorate::telemetry::metrics::PLACEMENT_MOVE_BYTES as _;
+use quorate::telemetry::metrics::PLACEMENT_UNPLACED as _;
 use quorate::telemetry::metrics::PRIMARIES as _;
 use quorate::telemetry::metrics::PROBES as _;
 use quorate::telemetry::metrics::QUORUM_SIZE as _;
@@ -1084,8 +1088,8 @@ fn functions() {
     let _ = <quorate::rules::placement::MoveReason>::REBALANCING;
     let _ = <quorate::rules::placement::MoveReason>::AUTOMATIC;
     { fn call(a0: quorate::rules::placement::MoveReason) -> &'static str { <quorate::rules::placement::MoveReason>::as_str(a0) } }
-    { fn call<'own>(a0: &'own quorate::rules::placement::NodeCondition) -> bool { <quorate::rules::placement::NodeCondition>::takes_replicas(a0) } }
     { fn call<'own>(a0: &'own quorate::rules::placement::NodeCondition, a1: u64, a2: u8) -> bool { <quorate::rules::placement::NodeCondition>::has_room(a0, a1, a2) } }
+    { fn call<'own>(a0: &'own quorate::rules::placement::NodeCondition) -> bool { <quorate::rules::placement::NodeCondition>::takes_replicas(a0) } }
     { fn call<'own>(a0: &'own quorate::rules::placement::PlacementSettings) -> Vec<String> { <quorate::rules::placement::PlacementSettings>::problems(a0) } }
     { fn call<'own>(a0: &'own quorate::rules::placement::PlacementSettings, a1: bool, a2: &quorate::rules::placement::NodeConditions) -> Option<quorate::rules::placement::RebuildHalt> { <quorate::rules::placement::PlacementSettings>::rebuild_halt(a0, a1, a2) } }
     { fn call<'own>(a0: &'own quorate::rules::placement::Plan) -> u64 { <quorate::rules::placement::Plan>::bytes(a0) } }
@@ -1308,7 +1312,7 @@ fn functions() {
 
 fn fields_and_variants() {
     { fn take(it: &mut quorate::ClusterStatus) { match it { quorate::ClusterStatus { supervisors: f0, storages: f1, maintenance: f2, demands: f3, .. } => { let _: (&mut Vec<quorate::SupervisorStatus>, &mut std::collections::BTreeMap<quorate::rules::ids::NodeId, quorate::rules::election::StorageAttributes>, &mut quorate::store::Maintenance, &mut quorate::rules::inspection::WriteDemands) = (f0, f1, f2, f3); } } } }
-    { fn take(it: &mut quorate::Config) { match it { quorate::Config { name: f0, listen: f1, database: f2, health: f3, failover: f4, heartbeat: f5, feed: f6, settings: f7, start_timeout: f8, request_timeout: f9, graceful_stop_timeout: f10, virtual_storages: f11, .. } => { let _: (&mut Option<quorate::rules::ids::SupervisorName>, &mut Option<String>, &mut quorate::config::DatabaseConfig, &mut quorate::config::HealthConfig, &mut quorate::config::FailoverConfig, &mut std::time::Duration, &mut quorate::config::FeedConfig, &mut quorate::rules::settings::Settings, &mut std::time::Duration, &mut std::time::Duration, &mut std::time::Duration, &mut Vec<quorate::config::VirtualStorageConfig>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11); } } } }
+    { fn take(it: &mut quorate::Config) { match it { quorate::Config { name: f0, listen: f1, database: f2, health: f3, sidecars: f4, failover: f5, heartbeat: f6, feed: f7, settings: f8, start_timeout: f9, request_timeout: f10, graceful_stop_timeout: f11, virtual_storages: f12, .. } => { let _: (&mut Option<quorate::rules::ids::SupervisorName>, &mut Option<String>, &mut quorate::config::DatabaseConfig, &mut quorate::config::HealthConfig, &mut quorate::config::SidecarConfig, &mut quorate::config::FailoverConfig, &mut std::time::Duration, &mut quorate::config::FeedConfig, &mut quorate::rules::settings::Settings, &mut std::time::Duration, &mut std::time::Duration, &mut std::time::Duration, &mut Vec<quorate::config::VirtualStorageConfig>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11, f12); } } } }
     { fn take(it: &mut quorate::ConfigError) { match it { quorate::ConfigError { problems: f0 } => { let _: (&mut Vec<quorate::config::Problem>,) = (f0,); } } } }
     { fn take(it: &mut quorate::Error) { match it { quorate::Error::Config { 0: f0 } => { let _: (&mut quorate::ConfigError,) = (f0,); } quorate::Error::NoActixSystem {  } => { let _: () = (); } quorate::Error::VirtualStorageNotFound { 0: f0 } => { let _: (&mut quorate::rules::ids::VirtualStorage,) = (f0,); } quorate::Error::NodeNotFound { 0: f0 } => { let _: (&mut quorate::rules::ids::NodeId,) = (f0,); } quorate::Error::RepositoryNotFound {  } => { let _: () = (); } quorate::Error::NoPrimary {  } => { let _: () = (); } quorate::Error::PrimaryNotHealthy { storage: f0, epoch: f1 } => { let _: (&mut quorate::rules::ids::Storage, &mut Option<quorate::rules::epoch::Epoch>) = (f0, f1); } quorate::Error::PrimaryNotConfigured { 0: f0 } => { let _: (&mut quorate::rules::ids::NodeId,) = (f0,); } quorate::Error::PrimaryOutdated { storage: f0, epoch: f1 } => { let _: (&mut quorate::rules::ids::Storage, &mut Option<quorate::rules::epoch::Epoch>) = (f0, f1); } quorate::Error::PrimaryPerRepository { 0: f0 } => { let _: (&mut quorate::rules::ids::VirtualStorage,) = (f0,); } quorate::Error::NoHealthyNodes { up_to_date: f0 } => { let _: (&mut Vec<quorate::rules::ids::Storage>,) = (f0,); } quorate::Error::ElectionPending { 0: f0 } => { let _: (&mut quorate::rules::election::WaitReason,) = (f0,); } quorate::Error::WritesRunning {  } => { let _: () = (); } quorate::Error::NoWriteQuorum { ready: f0, needed: f1 } => { let _: (&mut u32, &mut u32) = (f0, f1); } quorate::Error::FailoverPaused { 0: f0 } => { let _: (&mut quorate::store::FailoverPause,) = (f0,); } quorate::Error::SwitchoverRefused { to: f0, why: f1 } => { let _: (&mut quorate::rules::ids::Storage, &mut quorate::rules::election::SwitchoverRefusal) = (f0, f1); } quorate::Error::Contended {  } => { let _: () = (); } quorate::Error::StaleEpoch { 0: f0 } => { let _: (&mut quorate::store::Current,) = (f0,); } quorate::Error::TooFewCopies { copies: f0, needed: f1 } => { let _: (&mut u32, &mut u32) = (f0, f1); } quorate::Error::DatabaseBehind { 0: f0 } => { let _: (&mut quorate::rules::epoch::StaleDatabase,) = (f0,); } quorate::Error::Refused { 0: f0 } => { let _: (&mut quorate::store::Refused,) = (f0,); } quorate::Error::ReplicationFactor { 0: f0 } => { let _: (&mut quorate::rules::election::InvalidReplicationFactor,) = (f0,); } quorate::Error::StoreUnavailable { 0: f0 } => { let _: (&mut quorate::store::StoreError,) = (f0,); } quorate::Error::Superseded { by: f0 } => { let _: (&mut quorate::rules::ids::Incarnation,) = (f0,); } quorate::Error::NameInUse { held_by: f0 } => { let _: (&mut quorate::rules::ids::Incarnation,) = (f0,); } quorate::Error::NotReady { waited: f0, reason: f1 } => { let _: (&mut std::time::Duration, &mut String) = (f0, f1); } quorate::Error::Timeout { 0: f0 } => { let _: (&mut std::time::Duration,) = (f0,); } quorate::Error::Busy {  } => { let _: () = (); } quorate::Error::Unsupported { 0: f0 } => { let _: (&mut &'static str,) = (f0,); } quorate::Error::BeingErased { path: f0, storage: f1 } => { let _: (&mut quorate::rules::ids::RelativePath, &mut quorate::rules::ids::Storage) = (f0, f1); } quorate::Error::Sidecar { storage: f0, why: f1 } => { let _: (&mut quorate::rules::ids::Storage, &mut String) = (f0, f1); } quorate::Error::Stopped {  } => { let _: () = (); } _ => {} } } }
     { fn take(it: &mut quorate::MovedPrimaries) { match it { quorate::MovedPrimaries { moved: f0, remaining: f1, stranded: f2, contended: f3, leads_virtual_storage: f4, interrupted: f5, .. } => { let _: (&mut u64, &mut u64, &mut Vec<quorate::rules::failover::Stranded>, &mut Vec<quorate::rules::ids::RelativePath>, &mut bool, &mut bool) = (f0, f1, f2, f3, f4, f5); } } } }
@@ -1342,6 +1346,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::config::NodeConfig) { match it { quorate::config::NodeConfig { storage: f0, address: f1, token: f2 } => { let _: (&mut quorate::rules::ids::Storage, &mut String, &mut Option<quorate::config::Secret>) = (f0, f1, f2); } } } }
     let _: &str = quorate::config::PREFIX;
     { fn take(it: &mut quorate::config::Problem) { match it { quorate::config::Problem { key: f0, what: f1 } => { let _: (&mut String, &mut String) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::config::SidecarConfig) { match it { quorate::config::SidecarConfig { timeout: f0, .. } => { let _: (&mut std::time::Duration,) = (f0,); } } } }
     { fn take(it: &mut quorate::config::VirtualStorageConfig) { match it { quorate::config::VirtualStorageConfig { name: f0, default_replication_factor: f1, nodes: f2 } => { let _: (&mut quorate::rules::ids::VirtualStorage, &mut u32, &mut Vec<quorate::config::NodeConfig>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate::error::GrpcCode) { match it { quorate::error::GrpcCode::InvalidArgument {  } => { let _: () = (); } quorate::error::GrpcCode::DeadlineExceeded {  } => { let _: () = (); } quorate::error::GrpcCode::NotFound {  } => { let _: () = (); } quorate::error::GrpcCode::ResourceExhausted {  } => { let _: () = (); } quorate::error::GrpcCode::FailedPrecondition {  } => { let _: () = (); } quorate::error::GrpcCode::Aborted {  } => { let _: () = (); } quorate::error::GrpcCode::Internal {  } => { let _: () = (); } quorate::error::GrpcCode::Unavailable {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate::fencing::AnnounceOptions) { match it { quorate::fencing::AnnounceOptions { max_in_flight: f0, deadline: f1 } => { let _: (&mut usize, &mut std::time::Duration) = (f0, f1); } } } }
@@ -1615,6 +1620,9 @@ fn fields_and_variants() {
     let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::NODE_PENALTY;
     let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::NODE_VERDICT;
     let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::NODE_VOTES;
+    let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::PLACEMENT_MOVES;
+    let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::PLACEMENT_MOVE_BYTES;
+    let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::PLACEMENT_UNPLACED;
     let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::PRIMARIES;
     let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::PROBES;
     let _: quorate::telemetry::metrics::Metric = quorate::telemetry::metrics::QUORUM_SIZE;
@@ -1730,6 +1738,7 @@ fn implemented_traits() {
     { fn is<T: Clone + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::config::NodeConfig>(); }
     { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + std::fmt::Debug>() {} is::<quorate::config::Problem>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::config::Secret>(); }
+    { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::config::SidecarConfig>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::config::VirtualStorageConfig>(); }
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::error::GrpcCode>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::fencing::AnnounceOptions>(); }
@@ -2259,6 +2268,7 @@ fn traits() {
     { fn call<'a, S: quorate::transport::Transport + ?Sized>(a0: &'a S, a1: &'a <S as quorate::transport::Transport>::Connection, a2: &'a quorate::rules::election::Primary, a3: std::time::Duration) -> futures_util::future::BoxFuture<'a, Option<std::time::Duration>> { <S as quorate::transport::Transport>::drain_writes(a0, a1, a2, a3) } }
     { fn call<'a, S: quorate::transport::Transport + ?Sized>(a0: &'a S, a1: &'a <S as quorate::transport::Transport>::Connection, a2: &'a quorate::rules::election::Primary, a3: quorate::rules::epoch::Generation) -> futures_util::future::BoxFuture<'a, bool> { <S as quorate::transport::Transport>::record_write(a0, a1, a2, a3) } }
     { fn call<'a, S: quorate::transport::Transport + ?Sized>(a0: &'a S, a1: &'a <S as quorate::transport::Transport>::Connection, a2: &'a quorate::rules::election::Primary) -> futures_util::future::BoxFuture<'a, ()> { <S as quorate::transport::Transport>::announce(a0, a1, a2) } }
+    {  }
     {  }
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::transport::grpc::CallHook for Own<()> { } }
     { fn call<'own, S: quorate::transport::grpc::CallHook + ?Sized>(a0: &'own S, a1: &quorate::transport::grpc::Call, a2: &mut tonic::metadata::MetadataMap) -> Result<(), tonic::Status> { <S as quorate::transport::grpc::CallHook>::starting(a0, a1, a2) } }
