@@ -197,7 +197,8 @@ class Drills:
             return text.count('opinion="down"'), text.count("primary node changed")
 
         before, loop = logged(), ["timeout", str(self.given.busy), "sh", "-c", "while :; do :; done"]
-        for process in [subprocess.Popen(loop) for _ in range(6)]:
+        # Linux can share the CPU by sessions, and each process of the cluster has its own.
+        for process in [subprocess.Popen(loop, start_new_session=True) for _ in range(6)]:
             process.wait()
         votes, failovers = (now - then for now, then in zip(logged(), before, strict=True))
         yield f"{votes} false opinions and {failovers} false failovers in {self.given.busy} s"
