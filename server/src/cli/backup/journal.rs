@@ -22,7 +22,7 @@ impl Journal {
         file.try_lock().map_err(|error| failed(path)(format!("is another command using it? {error}")))?;
         let (lines, length) = read(path).map_err(failed(path))?;
         if lines.is_empty() && file.metadata().map_err(failed(path))?.len() > 0 {
-            return Err(failed(path)("this command has not written it"));
+            return Err(failed(path)("it was not written by this command"));
         }
         file.set_len(length).map_err(failed(path))?;
         Ok((Journal(file, path.to_owned()), lines))

@@ -67,7 +67,7 @@ fn refused(why: String) -> Trouble {
 
 fn begin(file: &Path, cluster: &Progress) -> Result<Journal, Trouble> {
     let begun = Journal::open::<Progress>(file).and_then(|(journal, _)| journal.add(cluster).map(|()| journal));
-    begun.map_err(|why| refused(format!("{why}. --progress names another file")))
+    begun.map_err(|why| refused(format!("{why}. Choose another file with --progress")))
 }
 
 /// Leaves the snapshots that the unfinished restore has not recorded.
@@ -75,7 +75,7 @@ fn resume(file: &Path, cluster: &Progress, snapshots: &mut Vec<Snapshot>) -> Res
     let (journal, lines) = Journal::open::<Progress>(file).map_err(|why| refused(why.text))?;
     if lines.first() != Some(cluster) {
         return Err(refused(format!(
-            "{} is of no restore into this cluster: delete it to restore all",
+            "{} does not record a restore into this cluster: delete it to restore everything",
             file.display()
         )));
     }
