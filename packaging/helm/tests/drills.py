@@ -98,12 +98,13 @@ class Cluster:
                 os.killpg(process.pid, signal.SIGQUIT if process is self.database else signal.SIGKILL)
             process.wait()
 
-    def quorate(self, line):
-        server = next(pod for pod in self.supervisors if pod.is_endpoint).local("/run/quorate/quorate.sock")
-        return run(self.binary, "--server", server, "--timeout=60", *line.split(), env=self.env).stdout
+    def quorate(self, line, supervisor=None, check=True):
+        supervisor = supervisor or next(pod for pod in self.supervisors if pod.is_endpoint)
+        server = supervisor.local("/run/quorate/quorate.sock")
+        return run(self.binary, "--server", server, "--timeout=60", *line.split(), env=self.env, check=check).stdout
 
     def is_drained(self, pod):
-        return json.loads(self.quorate(f"node {pod.name} -o json"))["data"][0]["draining"]
+        return json.loads(self.quorate(f"undrain {pod.name} --dry-run -o json"))["data"]["changes"]
 
     def primaries(self, pod):
         return self.quorate(f"node {pod.name} --primaries -o jsonl")
@@ -220,6 +221,20 @@ def scale_up(cluster):
     say("a fourth node has joined, and has a replica")
 
 
+def readiness_sees_a_drain_at_once(cluster):
+    """Although each supervisor has just shown the node without it."""
+    pod = cluster.nodes[3]
+    Path(pod.local("/run/quorate/caught-up")).unlink()
+    Path(pod.local("/run/quorate/started")).write_text(f"{int(time.time()) + TIMEOUT}\n")
+    for supervisor in cluster.supervisors:
+        cluster.quorate(f"node {pod.name}", supervisor)
+    cluster.quorate(f"drain {pod.name} --yes", cluster.supervisors[-1], check=False)
+    assert not pod.probe("readiness"), f"{pod.name} is ready although it is drained"
+    cluster.quorate(f"undrain {pod.name} --yes")
+    pod.until_ready()
+    say("readiness sees a drain through another supervisor at once")
+
+
 def crash(cluster):
     crashed, other = cluster.nodes[:2]
     cluster.quorate(f"drain {other.name} --wait --yes")
@@ -294,6 +309,7 @@ def main():
             with writing(cluster):
                 rolling_update(cluster)
                 scale_up(cluster)
+            readiness_sees_a_drain_at_once(cluster)
             crash(cluster)
             compare(cluster)
             database_outage(cluster)

@@ -11,6 +11,11 @@ quorate() {
 contains() {
     case $1 in *"$2"*) ;; *) return 1 ;; esac
 }
+# A plan is read from the database. `quorate node` may show a supervisor's view from before the drain began or expired.
+is_drained() {
+    plan=$(quorate undrain "$POD_NAME" --dry-run -o json) || fail "cannot find out whether it is drained"
+    contains "$plan" '"changes":true'
+}
 # Kubernetes shows the text in the pod's events.
 fail() {
     echo "$POD_NAME $1"
@@ -35,12 +40,12 @@ service)
     exec "$@"
     ;;
 ready)
-    node=$(quorate node "$POD_NAME" -o json) || fail "is not known to be healthy"
+    quorate node "$POD_NAME" >/dev/null || fail "is not known to be healthy"
     # The search for outdated replicas reads all repositories, so it ends with its first success.
     [ ! -e $run/caught-up ] || exit 0
     # The next node cannot hand over to a drained one. A drain that outlasts preStop's is an operator's.
     read -r started <$run/started
-    if contains "$node" '"draining":true' && [ "$(date +%s)" -le $((started + $2)) ]; then
+    if [ "$(date +%s)" -le $((started + $2)) ] && is_drained; then
         fail "is still drained"
     fi
     outdated=$(quorate repo outdated --node "$POD_NAME" -o jsonl)
@@ -58,10 +63,8 @@ stop)
         sleep 1
     done
     # The drain expires instead of being undone, and never replaces an operator's.
-    node=$(quorate node "$POD_NAME" -o json) || fail "is not known to be healthy, and stops without a drain"
-    if contains "$node" '"draining":false'; then
-        quorate drain "$POD_NAME" --for "$2s" --reason "its pod stops" --yes
-    fi
+    quorate node "$POD_NAME" >/dev/null || fail "is not known to be healthy, and stops without a drain"
+    is_drained || quorate drain "$POD_NAME" --for "$2s" --reason "its pod stops" --yes
     ;;
 *) fail "has no step $1" ;;
 esac
