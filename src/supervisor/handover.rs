@@ -168,4 +168,8 @@ impl<C: Clone + Send + Sync + 'static> RunningWrites for Handover<C> {
     fn replaced<'a>(&'a self, old: &'a Storage, elected: &'a Primary) -> BoxFuture<'a, ()> {
         Box::pin(self.announce(old, elected, RESPONSE))
     }
+
+    fn stays(&self, primary: Primary) -> BoxFuture<'_, ()> {
+        Box::pin(async move { self.release(vec![primary], &BTreeMap::new()).await })
+    }
 }

@@ -1,6 +1,6 @@
 //! The planned change of one repository's primary.
 
-use super::Supervisor;
+use super::{Supervisor, handover::HeldWrites};
 use crate::{
     actors::{ElectorConfig, RunningWrites as _, commit, decision_id, proposal},
     error::Error,
@@ -95,17 +95,17 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 return Err(Error::StaleEpoch(Current { epoch: facts.epoch, primary: facts.primary.clone() }));
             }
             let proposer = self.voter().ok_or(Error::Stopped)?;
-            if !is_renewal || hand_over(facts, settings, &proposer, to) != HandOver::Elect {
-                check_switchover(facts, settings, &proposer, to)
-                    .map_err(|why| Error::SwitchoverRefused { to: to.clone(), why })?;
+            if (!is_renewal || hand_over(facts, settings, &proposer, to) != HandOver::Elect)
+                && let Err(why) = check_switchover(facts, settings, &proposer, to)
+            {
+                return self.give_up(held, Error::SwitchoverRefused { to: to.clone(), why }).await;
             }
             if !std::mem::replace(&mut has_asked, true)
                 && let Some(primary) = facts.primary.clone()
             {
                 held = self.inner.handover.hold(vec![facts.led_by(primary, facts.epoch)]).await;
-                if let Some(held) = held.take_if(|held| writes == RunningWrite::Spare && !held.overdue.is_empty()) {
-                    self.inner.handover.release(held.ended, &BTreeMap::new()).await;
-                    return Err(Error::WritesRunning);
+                if writes == RunningWrite::Spare && held.as_ref().is_some_and(|held| !held.overdue.is_empty()) {
+                    return self.give_up(held, Error::WritesRunning).await;
                 }
                 if held.is_some() {
                     // The writes that have ended meanwhile have changed the facts.
@@ -137,9 +137,15 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                     sleep(retry.pause()).await;
                     read = self.repository(&target).await?;
                 }
-                CasOutcome::Lost | CasOutcome::EraChanged => return Err(Error::Contended),
+                CasOutcome::Lost | CasOutcome::EraChanged => return self.give_up(held, Error::Contended).await,
             }
         }
+    }
+
+    /// Lets the held writes go on under the primary that stays. They would wait until the hold expires.
+    async fn give_up(&self, held: Option<HeldWrites>, error: Error) -> Result<Primary, Error> {
+        self.inner.handover.release(held.unwrap_or_default().ended, &BTreeMap::new()).await;
+        Err(error)
     }
 
     /// Commits a change that was lost to a write before. A node without a fence holds no writes back, so further ones must not

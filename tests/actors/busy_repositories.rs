@@ -6,10 +6,11 @@ use crate::{
 };
 use futures_util::future::BoxFuture;
 use quorate::{
-    Ports, Supervisor,
+    Error, Ports, Supervisor,
     config::{ElectionStrategy, Secret},
     rules::{
         election::{Primary, Target},
+        epoch::Epoch,
         health::{
             Verdict,
             evidence::{Evidence, Hard},
@@ -95,7 +96,7 @@ struct FencedNodes {
 
 #[derive(Default)]
 struct FenceState {
-    held: BTreeSet<RepositoryId>,
+    held: BTreeMap<RepositoryId, Option<Epoch>>,
     /// The latest primary that the old one was told of.
     moved: BTreeMap<RepositoryId, Primary>,
     /// Writes under way.
@@ -113,7 +114,7 @@ impl Transport for FencedNodes {
             if lasting.is_zero() {
                 state.held.remove(&repository)
             } else {
-                state.held.insert(repository)
+                state.held.insert(repository, primary.epoch)
             };
         });
         Box::pin(async move {
@@ -124,7 +125,10 @@ impl Transport for FencedNodes {
     fn announce<'a>(&'a self, _: &'a u64, primary: &'a Primary) -> BoxFuture<'a, ()> {
         let repository = primary.repository.unwrap();
         self.state.send_modify(|state| {
-            state.held.remove(&repository);
+            // Only a later epoch ends a hold.
+            if state.held.get(&repository).is_some_and(|epoch| *epoch < primary.epoch) {
+                state.held.remove(&repository);
+            }
             state.moved.insert(repository, primary.clone());
         });
         Box::pin(std::future::ready(()))
@@ -139,7 +143,7 @@ impl FencedNodes {
             let facts = store.election_facts(&Target::Id(repository)).await.unwrap().unwrap().facts;
             let mut primary = facts.led_by(facts.primary.clone().unwrap(), facts.epoch);
             loop {
-                nodes.state.subscribe().wait_for(|state| !state.held.contains(&repository)).await.unwrap();
+                nodes.state.subscribe().wait_for(|state| !state.held.contains_key(&repository)).await.unwrap();
                 if let Some(new) = nodes.state.borrow().moved.get(&repository) {
                     // The old primary refuses the write, and its client repeats it at the new one.
                     primary = new.clone();
@@ -157,6 +161,41 @@ impl FencedNodes {
             }
         });
     }
+}
+
+/// Runs a change of the primary of `r0` while a write runs there that reaches no replica. Checks that later writes are not held.
+async fn beside_a_write_that_replicas_miss<T>(change: impl AsyncFnOnce(&Supervisor<u64>) -> T) -> T {
+    let world = World::new(Profile::Default);
+    let nodes = FencedNodes { nodes: world.transport.clone(), state: Arc::default() };
+    let one = Supervisor::assemble(world.config("s1"), Ports::new(world.store.clone(), nodes.clone())).await.unwrap();
+    let repository = led_by_g1(&world.store, 1).await[0];
+    nodes.state.send_modify(|state| state.writing.extend([repository]));
+    let write = async {
+        nodes.state.subscribe().wait_for(|state| state.held.contains_key(&repository)).await.unwrap();
+        let facts = world.store.election_facts(&Target::Id(repository)).await.unwrap().unwrap().facts;
+        let (fence, only_g1) = (facts.led_by(storage("g1"), facts.epoch).fence(), [storage("g1")].into());
+        let counted = world.store.generation_increment(repository, fence.as_ref(), &only_g1).await.unwrap();
+        assert!(matches!(counted, Outcome::Done(_)), "{counted:?}");
+        nodes.state.send_modify(|state| state.writing.clear());
+    };
+    let (result, ()) = tokio::time::timeout(LIMIT, async { tokio::join!(change(&one), write) }).await.unwrap();
+    assert!(nodes.state.borrow().held.is_empty(), "writes wait until the hold expires");
+    result
+}
+
+#[actix::test]
+async fn writes_go_on_at_once_after_a_switchover_whose_target_has_missed_the_last_write() {
+    let result = beside_a_write_that_replicas_miss(async |one| one.switchover(&path("r0"), &storage("g2"), None).await);
+    assert!(matches!(result.await, Err(Error::SwitchoverRefused { .. })));
+}
+
+#[actix::test]
+async fn writes_go_on_at_once_if_a_draining_primary_stays_because_replicas_have_missed_the_last_write() {
+    let primary = beside_a_write_that_replicas_miss(async |one| {
+        one.drain(&node("g1")).await.unwrap();
+        one.primary(&path("r0")).await.unwrap()
+    });
+    assert_eq!(primary.await.storage, storage("g1"));
 }
 
 #[actix::test]

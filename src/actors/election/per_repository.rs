@@ -39,6 +39,8 @@ pub(crate) trait RunningWrites: Send + Sync {
     fn finish<'a>(&'a self, primary: &'a Primary) -> BoxFuture<'a, bool>;
     /// Tells the node of the new primary, so that it refuses the held writes.
     fn replaced<'a>(&'a self, old: &'a Storage, elected: &'a Primary) -> BoxFuture<'a, ()>;
+    /// Lets the held writes go on.
+    fn stays(&self, primary: Primary) -> BoxFuture<'_, ()>;
 }
 
 /// What an elector may do with a recorded primary.
@@ -260,7 +262,7 @@ impl ElectorConfig {
                 let old = facts.led_by(old, facts.epoch);
                 if timeout(WRITES_WITHIN, writes.finish(&old)).await.map_err(|_| Error::WritesRunning)? {
                     // The writes that have ended meanwhile have changed the facts.
-                    held = Some((writes, old.storage));
+                    held = Some((writes, old));
                     continue;
                 }
             }
@@ -268,8 +270,10 @@ impl ElectorConfig {
             let primary =
                 apply_decision(&*self.store, &facts, &settings, (proposer, &self.behind), random, decision).await?;
             if let Some(primary) = primary {
-                if let Some((writes, old)) = &held {
-                    writes.replaced(old, &primary).await;
+                match held {
+                    Some((writes, old)) if old.epoch == primary.epoch => writes.stays(old).await,
+                    Some((writes, old)) => writes.replaced(&old.storage, &primary).await,
+                    None => {}
                 }
                 let is_cacheable = is_cacheable(&facts, &settings, &primary.storage);
                 return Ok((answer(primary, &self.behind), is_cacheable));
