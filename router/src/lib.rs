@@ -92,7 +92,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::graceful::{GracefulConnection, GracefulShutdown},
 };
-use quorate::Supervisor;
+use quorate::{Supervisor, transport::grpc::WriteCoalescer};
 use reconcile::Reconciler;
 use service::{Calls, Shared};
 use std::{
@@ -229,7 +229,8 @@ fn serve_calls(
 ) -> impl GracefulConnection<Error = hyper::Error> + Send {
     let service = service_fn(move |request: http::Request<Incoming>| {
         let calls = Arc::clone(&calls);
-        async move { Ok::<_, Infallible>(calls.respond(request.map(Body::new)).await) }
+        // The future is large, and would be copied several times on its way into a task.
+        Box::pin(async move { Ok::<_, Infallible>(calls.respond(request.map(Body::new)).await) })
     });
     http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
@@ -244,7 +245,7 @@ fn serve_calls(
         .auto_date_header(false)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .serve_connection(TokioIo::new(socket), service)
+        .serve_connection(TokioIo::new(WriteCoalescer::new(socket)), service)
 }
 
 /// Serves the connections that one thread accepts.

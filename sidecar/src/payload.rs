@@ -41,7 +41,7 @@ pub(crate) struct Payload {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Metadata(Vec<(String, Bytes)>);
+pub(crate) struct Metadata(Arc<[(String, Bytes)]>);
 
 impl From<&HeaderMap> for Metadata {
     fn from(headers: &HeaderMap) -> Self {

@@ -30,7 +30,7 @@ pub(crate) enum Hello {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(512);
+    let mut bytes = Vec::with_capacity(2_048);
     ciborium::into_writer(value, &mut bytes).map_err(io::Error::other)?;
     Ok(bytes)
 }

@@ -45,7 +45,10 @@ use quorate::{
         ids::Storage,
         sidecar::{BackupCall, ToSidecar},
     },
-    transport::{DialOptions, grpc::Network},
+    transport::{
+        DialOptions,
+        grpc::{Network, WriteCoalescer},
+    },
 };
 use std::{
     convert::Infallible,
@@ -245,7 +248,7 @@ impl Sidecar {
             .max_local_error_reset_streams(None)
             .auto_date_header(false)
             .keep_alive_interval(KEEPALIVE)
-            .serve_connection(TokioIo::new(connection), TowerToHyperService::new(service));
+            .serve_connection(TokioIo::new(WriteCoalescer::new(connection)), TowerToHyperService::new(service));
         async move {
             tokio::select! {
                 _ = serving => {}

@@ -65,6 +65,8 @@ pub use relay::{RelayOptions, RelayedStream, relay, relay_with};
 pub use resolver::{Resolver, SystemResolver};
 pub use timeout::{grpc_timeout, set_grpc_timeout};
 pub use tracking::{TrackErrors, Tracked, TrackedBody};
+#[doc(hidden)] // For the router and the sidecar.
+pub use write_coalescer::WriteCoalescer;
 
 use super::{
     AddressParts, ByName, DialError, DialOptions, LatencyRecorder, Link, MethodClassifier, NodeAddress, TrafficErrors,

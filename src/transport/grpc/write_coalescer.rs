@@ -1,9 +1,8 @@
 //! Combines small writes into one.
 //!
-//! HTTP/2 flushes a request's headers before it gets the message. For a small call this would cause two system calls,
-//! two packets and two wake-ups of the node. So a small flush yields to the runtime once, and the message arrives
-//! meanwhile. No timer is involved, and a busy connection waits no longer than an idle one. Nagle's algorithm would
-//! wait for the peer's acknowledgement, which may take 40 ms.
+//! HTTP/2 flushes after a call's headers, and after each message. Each flush would cause a system call, a packet and a wake-up of the
+//! peer. So a flush yields to the runtime, and again as long as that brings more data. No timer is involved. Nagle's algorithm would wait
+//! for the peer's acknowledgement, which may take 40 ms.
 
 use std::{
     io,
@@ -12,20 +11,25 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Maximum size of the buffer. Combining more than one packet gains nothing.
-const BUFFER_MAX: usize = 1_400;
+/// Maximum size of the buffer. The full frames of large messages bypass it.
+const BUFFER_MAX: usize = 16 * 1_024;
+/// Maximum number of turns for which a byte waits in the buffer.
+const YIELDS_MAX: u8 = 16;
 
 /// A connection that combines small writes.
-pub(super) struct WriteCoalescer<T> {
+pub struct WriteCoalescer<T> {
     inner: T,
     buffer: Vec<u8>,
-    /// Whether the flush has already yielded to the runtime.
-    has_yielded: bool,
+    /// Whether the buffer has grown since a flush last yielded.
+    has_grown: bool,
+    /// How often flushes have yielded since the buffer was last sent.
+    yields: u8,
 }
 
 impl<T: AsyncWrite + Unpin> WriteCoalescer<T> {
-    pub(super) fn new(inner: T) -> Self {
-        Self { inner, buffer: Vec::new(), has_yielded: false }
+    /// Wraps a connection, outside its TLS.
+    pub fn new(inner: T) -> Self {
+        Self { inner, buffer: Vec::new(), has_grown: false, yields: 0 }
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -36,6 +40,7 @@ impl<T: AsyncWrite + Unpin> WriteCoalescer<T> {
             }
             self.buffer.drain(..sent);
         }
+        (self.has_grown, self.yields) = (false, 0);
         Poll::Ready(Ok(()))
     }
 
@@ -64,6 +69,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WriteCoalescer<T> {
         let length = slices.iter().map(|slice| slice.len()).sum();
         if this.fits(length) {
             slices.iter().for_each(|slice| this.buffer.extend_from_slice(slice));
+            this.has_grown = true;
             return Poll::Ready(Ok(length));
         }
         ready!(this.poll_send(cx))?;
@@ -76,12 +82,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WriteCoalescer<T> {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if !this.buffer.is_empty() && !std::mem::replace(&mut this.has_yielded, true) {
+        if std::mem::take(&mut this.has_grown) && this.yields < YIELDS_MAX {
+            this.yields += 1;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         ready!(this.poll_send(cx))?;
-        this.has_yielded = false;
         Pin::new(&mut this.inner).poll_flush(cx)
     }
 
@@ -130,9 +136,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn messages_of_consecutive_turns_are_one_write_but_do_not_wait_for_ever() {
+        let mut connection = WriteCoalescer::new(Counted(usize::MAX, Vec::new()));
+        for _ in 0..2 * (YIELDS_MAX + 1) {
+            connection.write_all(b"m").await.unwrap();
+            poll_fn(|cx| Poll::Ready(Pin::new(&mut connection).poll_flush(cx).is_ready())).await;
+        }
+        assert_eq!(connection.inner.1, [[b'm'; YIELDS_MAX as usize + 1]; 2]);
+    }
+
+    #[tokio::test]
     async fn large_writes_bypass_the_buffer_in_order() {
         let mut connection = WriteCoalescer::new(Counted(1_000, Vec::new()));
-        let much = vec![7; 5_000];
+        let much = vec![7; BUFFER_MAX + 1];
         connection.write_all(b"little").await.unwrap();
         connection.write_all(&much).await.unwrap();
         connection.write_all(b"end").await.unwrap();
