@@ -74,6 +74,10 @@ CREATE OR REPLACE FUNCTION quorate_settle_cas(
 DECLARE
     alone boolean := pg_try_advisory_xact_lock(hashtextextended(quorate_scoped('settles ') || storage_of, 0));
     won json;
+    ids bigint[];
+    epochs bigint[];
+    versions bigint[];
+    storages text[];
     held bigint[];
     told text[];
 BEGIN
@@ -86,9 +90,11 @@ BEGIN
     ELSIF NOT quorate_era_holds() THEN
         RETURN json_build_object('outcome', 'era_changed');
     END IF;
+    -- Each use of `wanted` would parse it again.
+    SELECT array_agg(id), array_agg(epoch), array_agg(facts), array_agg(elected) INTO ids, epochs, versions, storages
+    FROM json_to_recordset(wanted) AS w (id bigint, epoch bigint, facts bigint, elected text);
     -- In order of id, without repositories that another transaction has locked.
-    held := ARRAY(SELECT repository_id FROM repositories
-                  WHERE repository_id = ANY (ARRAY(SELECT id FROM json_to_recordset(wanted) AS w (id bigint)))
+    held := ARRAY(SELECT repository_id FROM repositories WHERE repository_id = ANY (ids)
                   ORDER BY repository_id FOR NO KEY UPDATE SKIP LOCKED);
     PERFORM quorate_raise_pending(held);
     IF NOT (quorate_may_commit(seen_era, seen_at, proposer, own) AND quorate_may_elect(reason)) THEN
@@ -100,7 +106,7 @@ BEGIN
     -- A repository with an unchanged epoch still has the same primary.
     WITH changed AS (
         UPDATE repositories r SET "primary" = w.elected, primary_epoch = (seen_era << 37) | nextval('primary_epochs')
-        FROM json_to_recordset(wanted) AS w (id bigint, epoch bigint, facts bigint, elected text)
+        FROM unnest(ids, epochs, versions, storages) AS w (id, epoch, facts, elected)
         WHERE r.repository_id = w.id AND r.repository_id = ANY (held)
           AND r.facts_version = w.facts AND r.primary_epoch IS NOT DISTINCT FROM w.epoch
         RETURNING r.repository_id, r.primary_epoch, r."primary"
@@ -115,7 +121,7 @@ BEGIN
         RETURN json_build_object('outcome', 'done', 'won', '[]'::json);
     END IF;
     INSERT INTO decisions (id, supervisor, incarnation, kind, why, evidence)
-    VALUES (proposed, proposer, own, CASE WHEN wanted -> 0 ->> 'elected' IS NULL THEN 'demote' ELSE 'elect' END,
+    VALUES (proposed, proposer, own, CASE WHEN storages[1] IS NULL THEN 'demote' ELSE 'elect' END,
             reason, votes_and_counts);
     -- For many repositories there is one notification, which names the former primary: cache entries with other primaries stay.
     IF cardinality(held) > 64 THEN

@@ -21,17 +21,15 @@ WITH led AS MATERIALIZED (
         SELECT * FROM repositories WHERE repository_id > $3 ORDER BY repository_id LIMIT $5) looked
     WHERE virtual_storage = $1 AND \"primary\" = $2 ORDER BY repository_id LIMIT $4),
 own AS MATERIALIZED (
-    SELECT l.*,
-        ARRAY(SELECT sr.storage FROM storage_repositories sr WHERE sr.repository_id = l.repository_id) AS storages,
-        (SELECT json_agg(json_build_array(sr.storage, sr.generation))
-            FROM storage_repositories sr WHERE sr.repository_id = l.repository_id) AS replicas,
+    SELECT l.*, held.*,
         (SELECT json_agg(rq.job ->> 'target_node_storage') FROM replication_queue rq
             WHERE rq.state NOT IN ('completed', 'dead', 'cancelled') AND rq.job ->> 'change' = 'delete_replica'
               AND (rq.job ->> 'repository_id')::bigint = l.repository_id
               AND rq.job ->> 'target_node_storage' IS NOT NULL) AS marks,
-        (SELECT json_agg(ra.storage)
-            FROM repository_assignments ra WHERE ra.repository_id = l.repository_id) AS assignments
-    FROM led l)
+        ARRAY(SELECT ra.storage FROM repository_assignments ra WHERE ra.repository_id = l.repository_id) AS assignments
+    FROM led l, LATERAL (
+        SELECT array_agg(sr.storage) AS storages, json_agg(json_build_array(sr.storage, sr.generation)) AS replicas
+        FROM storage_repositories sr WHERE sr.repository_id = l.repository_id) held)
 SELECT json_build_object(
     'at', quorate_micros(statement_timestamp()),
     'settings', quorate_settings(),
