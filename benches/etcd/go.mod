@@ -3,7 +3,6 @@ module quorate.test/versus-etcd
 go 1.26.0
 
 require (
-	go.etcd.io/bbolt v1.5.1
 	google.golang.org/grpc v1.86.0
 	google.golang.org/protobuf v1.36.12
 )

@@ -17,6 +17,9 @@ import (
 )
 
 const (
+	servicePut, serviceGet = "/bench.KV/Put", "/bench.KV/Get"
+	pathKey                = "quorate-path"
+
 	manyCallers   = 64
 	keysPerCaller = 100
 	valueSize     = 1024

@@ -16,13 +16,10 @@ import (
 	"time"
 )
 
-// serveCommand makes this binary the service: serve DIRECTORY NETWORK ADDRESS.
-const serveCommand = "serve"
-
 type options struct {
-	binary, self, postgres string
-	duration               time.Duration
-	trials, port           int
+	binary, service, postgres string
+	duration                  time.Duration
+	trials, port              int
 }
 
 // must exits on an error, so it is only for times when no system runs.
@@ -57,15 +54,12 @@ func (o options) run(interrupt context.Context, name string, measure func(*lab, 
 
 func main() {
 	log.SetFlags(log.Ltime)
-	if len(os.Args) == 5 && os.Args[1] == serveCommand {
-		log.Fatal(serve(os.Args[2], os.Args[3], os.Args[4]))
-	}
 	var o options
 	flag.DurationVar(&o.duration, "duration", 5*time.Second, "of each workload on each system")
 	flag.IntVar(&o.trials, "trials", 5, "of each kind of failover")
 	flag.IntVar(&o.port, "port", 26100, "the first of 14 ports on loopback")
 	flag.Usage = func() {
-		fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] QUORATE_BINARY")
+		fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] QUORATE_BINARY, with key_value beside it")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
@@ -73,7 +67,8 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
-	o.binary, o.self, o.postgres = must(filepath.Abs(must(exec.LookPath(flag.Arg(0))))), must(os.Executable()), must(postgresPrograms())
+	o.binary, o.postgres = must(filepath.Abs(must(exec.LookPath(flag.Arg(0))))), must(postgresPrograms())
+	o.service = must(exec.LookPath(filepath.Join(filepath.Dir(o.binary), "key_value")))
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
@@ -86,7 +81,8 @@ func main() {
 	} else {
 		etcdNote = fmt.Sprintf("etcd is skipped (%v)", err)
 	}
-	quorate := must(o.run(ctx, "quorate", measureQuorate))
+	sidecars := must(o.run(ctx, "sidecars", func(l *lab, r results) { measureQuorate(l, r, false) }))
+	inProcess := must(o.run(ctx, "in process", func(l *lab, r results) { measureQuorate(l, r, true) }))
 	fmt.Printf("%s; %s; %d cores; -duration %v -trials %d\n", quorateVersion, etcdNote, runtime.NumCPU(), o.duration, o.trials)
-	printTables(service, etcd, quorate)
+	printTables(service, etcd, sidecars, inProcess)
 }

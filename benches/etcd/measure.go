@@ -108,7 +108,7 @@ func (l *lab) measureFailovers(c cluster, r results) {
 }
 
 func measureService(l *lab, r results) {
-	l.start("service", l.self, serveCommand, l.directory, "tcp", l.address(0))
+	l.start("service", l.service, l.directory, l.address(0))
 	c := l.connect(l.address(0), servicePut, serviceGet)
 	l.fill(c)
 	for _, w := range workloads {

@@ -35,11 +35,12 @@ name = "default"
 type quorate struct {
 	*lab
 	router       client
+	inProcess    bool                // whether the service has the engine, instead of a sidecar beside it
 	postgresUser *syscall.Credential // nil unless this process is root
 }
 
-func measureQuorate(l *lab, r results) {
-	q := &quorate{lab: l, router: l.connect(l.address(routerPort), servicePut, serviceGet)}
+func measureQuorate(l *lab, r results, inProcess bool) {
+	q := &quorate{lab: l, inProcess: inProcess, router: l.connect(l.address(routerPort), servicePut, serviceGet)}
 	defer q.stopDatabase()
 	q.createDatabase()
 	for i := range nodes {
@@ -111,10 +112,14 @@ func (q *quorate) startSupervisor(i int) {
 }
 
 func (q *quorate) startMember(i int) {
-	name, socket := nodes[i], q.path(nodes[i]+".sock")
+	name, socket := nodes[i], "unix://"+q.path(nodes[i]+".sock")
 	_ = q.reap(name)
+	if q.inProcess {
+		q.start(name, q.service, q.path(name), q.address(sidecarPort+i), "--node", name)
+		return
+	}
 	q.start(name, q.binary, "sidecar", "--name", name, "--listen", q.address(sidecarPort+i), "--data", q.path(name+"/quorate"),
-		"--service", "unix://"+socket, "--", q.self, serveCommand, q.path(name), "unix", socket)
+		"--service", socket, "--", q.service, q.path(name), socket)
 }
 
 func (q *quorate) servicePids(names ...string) (pids []int) {

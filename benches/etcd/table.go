@@ -22,21 +22,23 @@ func ratio(value, base float64) string {
 	return fmt.Sprintf("%.3g", value/base)
 }
 
-func printTables(service, etcd, quorate results) {
+func printTables(service, etcd, sidecars, inProcess results) {
 	compare := func(row, format string, figure func(result) float64) {
 		cells, failed := []string{row}, []string{}
-		for _, system := range []results{service, etcd, quorate} {
+		for _, system := range []results{service, etcd, sidecars, inProcess} {
 			if r, ok := system[row]; ok {
 				cells, failed = append(cells, fmt.Sprintf(format, figure(r))), append(failed, fmt.Sprint(r.failed))
 			} else {
 				cells, failed = append(cells, absent), append(failed, absent)
 			}
 		}
-		own := figure(quorate[row])
-		printRow(append(cells, ratio(own, figure(service[row])), ratio(own, figure(etcd[row])), strings.Join(failed, " / "))...)
+		for _, base := range []float64{figure(service[row]), figure(etcd[row])} {
+			cells = append(cells, ratio(figure(sidecars[row]), base)+", "+ratio(figure(inProcess[row]), base))
+		}
+		printRow(append(cells, strings.Join(failed, " / "))...)
 	}
 	value := func(r result) float64 { return r.value }
-	printHeader("", "service alone", "etcd", "quorate", "quorate / service", "quorate / etcd", "failed calls")
+	printHeader("", "service alone", "etcd", "sidecars", "in process", "both / service", "both / etcd", "failed calls")
 	for _, w := range workloads {
 		if w.callers == 1 {
 			compare(w.name, "%.2f ms", value)
@@ -50,7 +52,7 @@ func printTables(service, etcd, quorate results) {
 	}
 	compare(outageRow, "%.0f ms", value)
 
-	printHeader("CPU per call", "service alone", "3 etcd members", "router", "3 sidecars", "3 services")
+	printHeader("CPU per call", "service alone", "3 etcd members", "router", "3 sidecars", "3 services", "3 services with the engine")
 	for _, w := range workloads {
 		cpu := func(system results, group string) string {
 			if system == nil {
@@ -59,6 +61,6 @@ func printTables(service, etcd, quorate results) {
 			return fmt.Sprint(system[w.name].cpu[group].Microseconds(), " µs")
 		}
 		printRow(strings.TrimSuffix(w.name, ", p50"), cpu(service, "service"), cpu(etcd, "etcd"),
-			cpu(quorate, "router"), cpu(quorate, "sidecars"), cpu(quorate, "services"))
+			cpu(sidecars, "router"), cpu(sidecars, "sidecars"), cpu(sidecars, "services"), cpu(inProcess, "services"))
 	}
 }

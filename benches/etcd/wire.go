@@ -4,7 +4,6 @@ package main
 
 import (
 	"bytes"
-	"iter"
 
 	"google.golang.org/protobuf/encoding/protowire"
 )
@@ -30,30 +29,20 @@ func pair(key, value []byte) []byte {
 	return appendField(appendField(nil, keyField, key), valueField, value)
 }
 
-// fields yields each value of a field. Numbers stay encoded.
-func fields(message []byte, wanted protowire.Number) iter.Seq[[]byte] {
-	return func(yield func([]byte) bool) {
-		for rest := message; ; {
-			number, kind, length := protowire.ConsumeField(rest)
-			if length < 0 {
-				return
-			}
-			value := rest[protowire.SizeTag(number):length]
+// field returns the first value of a field, or nil. Numbers stay encoded.
+func field(message []byte, wanted protowire.Number) []byte {
+	for {
+		number, kind, length := protowire.ConsumeField(message)
+		if length < 0 {
+			return nil
+		}
+		if number == wanted {
+			value := message[protowire.SizeTag(number):length]
 			if kind == protowire.BytesType {
 				value, _ = protowire.ConsumeBytes(value)
 			}
-			if number == wanted && !yield(value) {
-				return
-			}
-			rest = rest[length:]
+			return value
 		}
+		message = message[length:]
 	}
-}
-
-// field returns the first value of a field, or nil.
-func field(message []byte, number protowire.Number) []byte {
-	for value := range fields(message, number) {
-		return value
-	}
-	return nil
 }
