@@ -5,7 +5,7 @@ use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, StatusCode, response::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use quorate::transport::grpc::TrackedBody;
+use quorate::{rules::sidecar::WHOLE_KEY, transport::grpc::TrackedBody};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tonic::{Code, Status, body::Body, codegen::Bytes};
@@ -47,13 +47,15 @@ pub(super) trait Ending: Send + Sized + 'static {
 }
 
 impl Response {
-    /// Waits for the first message or the status.
+    /// Waits for the first message or the status; for the end if the node has the whole response.
     pub(super) async fn begin(response: http::Response<TrackedBody<Body>>, slot: Slot) -> Result<Response, Status> {
         let (head, rest) = response.into_parts();
         let (frames, position) = Default::default();
         let mut response = Response { head, frames, rest, trailers: None, position, _slot: slot };
         if response.is_trailers_only() {
             response.trailers = Some(response.head.headers.clone());
+        } else if response.head.headers.remove(WHOLE_KEY).is_some() {
+            response.finish().await?;
         } else if response.head.status == StatusCode::OK {
             timeout(HEAD_MAX, response.receive()).await.unwrap_or(Ok(()))?;
         }

@@ -11,6 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use http::{HeaderValue, Request, Response};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, StreamBody};
+use quorate::rules::sidecar::WHOLE_KEY;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
 use tower::{BoxError, Service as _};
@@ -29,7 +30,7 @@ pub(crate) async fn read(
     timeout(read.limit, read.caller.next()).await.map_err(|_| Error::Unconfirmed)??;
     let mut service = service::ready(shared).await.ok_or(Error::Refused(Refusal::ServiceUnavailable))?;
     request.headers_mut().insert("quorate-role", HeaderValue::from_static("primary"));
-    let (head, mut body) = read.unless_refused(service.call(request)).await?.into_parts();
+    let (mut head, mut body) = read.unless_refused(service.call(request)).await?.into_parts();
     if body.is_end_stream() {
         return read.confirm().await.map(|()| Response::from_parts(head, body));
     }
@@ -42,6 +43,9 @@ pub(crate) async fn read(
         let data = frame.as_ref().and_then(|frame| frame.data_ref());
         (bytes, has_ended) = (bytes + data.map_or(0, |data| data.len()), data.is_none());
         first.extend(frame.map(Ok));
+    }
+    if matches!(first.last(), Some(Ok(frame)) if frame.is_trailers()) {
+        head.headers.insert(WHOLE_KEY, HeaderValue::from_static("1"));
     }
     read.confirm().await?;
     let rest = stream::try_unfold((!has_ended).then_some((read, body)), async |open| -> Result<_, BoxError> {

@@ -8,7 +8,7 @@ use super::{
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
-use quorate::{testing::wait, transport::grpc::grpc_timeout};
+use quorate::{rules::sidecar::WHOLE_KEY, testing::wait, transport::grpc::grpc_timeout};
 use std::{
     future::pending,
     sync::{
@@ -282,4 +282,20 @@ async fn a_replica_must_have_applied_each_write_of_a_call() {
         assert_eq!(world.supervisor.synced_nodes(&target("a")).await.unwrap().len(), up_to_date, "{values:?}");
         world.end().await;
     }
+}
+
+#[actix::test]
+async fn a_read_is_retried_if_a_response_that_the_node_had_as_a_whole_breaks_off() {
+    let calls = AtomicUsize::new(0);
+    let script = move |_| {
+        let is_first = calls.fetch_add(1, Ordering::Relaxed) == 0;
+        let mut sent = if is_first { response(stream::iter([Frame::data(framed(b"cut"))])) } else { succeeds(b"all") };
+        sent.headers_mut().insert(WHOLE_KEY, 1.into());
+        std::future::ready(sent)
+    };
+    let world = World::scripted(|_| {}, script).await;
+    let received = RawClient::to(&world).await.open("Get", &[], b"").await.unwrap();
+    assert!(!received.headers().contains_key(WHOLE_KEY));
+    let Ended { status, data, .. } = Ended::of(received).await;
+    assert_eq!((status.code(), data), (Code::Ok, framed(b"all").into()));
 }

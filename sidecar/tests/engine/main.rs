@@ -10,7 +10,7 @@ use cluster::{Cluster, LIMIT, Node, request, text, until, upload};
 use futures_util::{future::join_all, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use quorate::rules::sidecar::Command;
+use quorate::rules::sidecar::{Command, WHOLE_KEY};
 use quorate_sidecar::{
     Body, Error,
     protocol::{Refusal, Retry},
@@ -376,6 +376,15 @@ async fn replicas_can_get_a_fixed_credential_instead_of_the_clients() {
     cluster.settle("a").await;
     let seen = cluster.nodes.each_ref().map(|node| node.service.last_write.lock().unwrap()["authorization"].clone());
     assert_eq!(seen, ["Bearer expiring", "Bearer fixed", "Bearer fixed"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_says_whether_its_response_has_ended() {
+    let cluster = cluster().await;
+    for (method, is_whole) in [("Get", true), ("Watch", false)] {
+        let response = cluster.engine(0).read("a", cluster.route("a"), request(method, "a", Body::default())).await;
+        assert_eq!(response.unwrap().headers().contains_key(WHOLE_KEY), is_whole, "{method}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

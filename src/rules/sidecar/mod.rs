@@ -28,6 +28,8 @@ pub const AGE_KEY: &str = "quorate-request-age";
 pub const CRASHES_KEY: &str = "quorate-request-crashes";
 /// Metadata of a sidecar's response: its [`Outcome`]. In the trailers if the sidecar has ended a stream.
 pub const OUTCOME_KEY: &str = "quorate-outcome";
+/// Metadata of a read's response that the sidecar has to its end. A router passes it on only as a whole, so that it can retry the read.
+pub const WHOLE_KEY: &str = "quorate-whole";
 
 /// Whether the node with this epoch log is a sidecar.
 #[must_use]
