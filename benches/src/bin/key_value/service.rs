@@ -82,7 +82,7 @@ impl Snapshots for KeyValue {
 
     async fn export(&self, request: Request<ExportRequest>) -> Result<Response<Self::ExportStream>, Status> {
         let snapshot = self.snapshot(&request.get_ref().path)?;
-        let chunks = snapshot.chunks(EXPORT_CHUNK).map(|data| Ok(ExportReply { data: data.to_vec().into() }));
+        let chunks = snapshot.chunks(EXPORT_CHUNK).map(|data| Ok(ExportReply { data: data.to_vec() }));
         Ok(Response::new(stream::iter(Vec::from_iter(chunks))))
     }
 
@@ -108,6 +108,6 @@ impl Snapshots for KeyValue {
     async fn digest(&self, request: Request<DigestRequest>) -> Result<Response<DigestReply>, Status> {
         let mut hasher = DefaultHasher::new();
         hasher.write(&self.snapshot(&request.get_ref().path)?);
-        Ok(Response::new(DigestReply { digest: hasher.finish().to_be_bytes().to_vec().into() }))
+        Ok(Response::new(DigestReply { digest: hasher.finish().to_be_bytes().to_vec() }))
     }
 }
