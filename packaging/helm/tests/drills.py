@@ -222,7 +222,7 @@ def scale_up(cluster):
 
 
 def readiness_sees_a_drain_at_once(cluster):
-    """Although each supervisor has just shown the node without it."""
+    """Each supervisor first caches a view in which the node is not drained."""
     pod = cluster.nodes[3]
     Path(pod.local("/run/quorate/caught-up")).unlink()
     Path(pod.local("/run/quorate/started")).write_text(f"{int(time.time()) + TIMEOUT}\n")
