@@ -1,6 +1,7 @@
 //! The public handle of all repositories on one node.
 
 use crate::{
+    doubts::Doubts,
     findings::Findings,
     link::{self, Link, Network, SilentPeers, Stream},
     mailbox::{Caller, Event, Notice, random},
@@ -102,6 +103,7 @@ pub(crate) struct Shared {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) epochs: Arc<dyn Epochs>,
     pub(crate) findings: Findings,
+    pub(crate) doubts: Doubts,
     /// Why the last sweep could not write to the store.
     failure: Mutex<Option<String>>,
     /// The calls that the service should have ended by now.
@@ -222,6 +224,7 @@ impl Engine {
             network,
             epochs,
             findings: Findings::default(),
+            doubts: Doubts::default(),
             failure: Mutex::default(),
             overdue: watch::Sender::default(),
             supervisors,

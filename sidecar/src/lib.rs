@@ -15,10 +15,12 @@
 //! | `link`, `wire`, `throttle` | streams between engines, their format and their rate |
 //! | `snapshot` | whole repositories: export, import, transfer and backups |
 //! | `findings` | lag, imports and divergence, for operators |
+//! | `doubts` | the replicas that wait for a check by their primary |
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, unreachable_pub, rustdoc::broken_intra_doc_links, clippy::unwrap_used, clippy::expect_used)]
 
+mod doubts;
 mod driver;
 mod engine;
 mod findings;

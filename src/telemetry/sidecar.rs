@@ -1,7 +1,10 @@
 //! Log lines and metrics about sidecars.
 
 use super::{Meter, metrics, recorder::names};
-use crate::rules::{ids::NodeId, sidecar::Totals};
+use crate::rules::{
+    ids::NodeId,
+    sidecar::{Check, Totals},
+};
 use std::fmt::Display;
 use tracing::{debug, info};
 
@@ -13,6 +16,11 @@ pub(crate) fn control_stream_ended(node: &NodeId, why: &str) {
 /// The sidecar asks again.
 pub(crate) fn sidecar_request_failed(node: &NodeId, relative_path: &str, error: &dyn Display) {
     debug!(storage = %node.storage, relative_path, %error, "a sidecar's request was not carried out");
+}
+
+/// The sidecar asks again.
+pub(crate) fn replica_check_failed(node: &NodeId, Check { repository, kind }: Check, error: &dyn Display) {
+    debug!(storage = %node.storage, repository_id = repository.0, ?kind, %error, "a replica was not checked");
 }
 
 impl Meter {

@@ -40,11 +40,11 @@ use crate::{
             prober::Via,
         },
         ids::NodeId,
-        sidecar::{BackupCall, FromSidecar, ToSidecar},
+        sidecar::{BackupCall, FromSidecar, SidecarMessage, SupervisorMessage, ToSidecar},
     },
     support::causes::Causes,
 };
-use futures_util::{future::BoxFuture, stream::BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream::BoxStream};
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -313,7 +313,7 @@ pub trait Transport: Send + Sync + 'static {
         let _ = (connection, call, chunks);
         Box::pin(futures_util::stream::empty())
     }
-    /// Opens the control stream of a sidecar. Default: it ends at once.
+    /// Opens a control stream of version 1. Default: it ends at once.
     #[doc(hidden)]
     fn control(
         &self,
@@ -322,6 +322,16 @@ pub trait Transport: Send + Sync + 'static {
     ) -> BoxStream<'static, Result<FromSidecar, String>> {
         let _ = (connection, messages);
         Box::pin(futures_util::stream::empty())
+    }
+    /// Opens the control stream of a sidecar. Default: one of version 1.
+    #[doc(hidden)]
+    fn control_stream(
+        &self,
+        connection: &Self::Connection,
+        messages: BoxStream<'static, SupervisorMessage>,
+    ) -> BoxStream<'static, Result<SidecarMessage, String>> {
+        let messages = messages.filter_map(|message| std::future::ready(message.into_v1()));
+        self.control(connection, messages.boxed()).map_ok(SidecarMessage::V1).boxed()
     }
 }
 

@@ -7,6 +7,7 @@ use crate::{
     operations::{no_zone, parsed},
 };
 use actix_web::{HttpRequest, HttpResponse, web};
+use quorate::rules::ids::NodeId;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -25,8 +26,8 @@ pub(super) async fn status<C: Clone + Send + Sync + 'static>(api: web::Data<Api<
     Ok(json(&state.answer(&state.built.data.status())))
 }
 
-/// The nodes that are meant, with their zones.
-fn with_zones(state: &Snapshot, is_meant: impl Fn(&Node) -> bool) -> Vec<FullNode> {
+/// The nodes that are meant, with their zones and what their sidecars report.
+fn full_nodes(state: &Snapshot, is_meant: impl Fn(&Node) -> bool) -> Vec<FullNode> {
     let zones: BTreeMap<(&str, &str), &str> = state
         .built
         .data
@@ -37,12 +38,21 @@ fn with_zones(state: &Snapshot, is_meant: impl Fn(&Node) -> bool) -> Vec<FullNod
     let zone =
         |node: &Node| zones.get(&(node.virtual_storage.as_str(), node.storage.as_str())).map(ToString::to_string);
     let meant = state.built.data.overview.nodes.iter().filter(|node| is_meant(node));
-    meant.map(|node| FullNode::new(node.clone(), zone(node))).collect()
+    let sidecar = |node: &Node| {
+        state.built.sidecars.get(&NodeId::new(node.virtual_storage.parse().ok()?, node.storage.parse().ok()?))
+    };
+    let full = |node: &Node| FullNode {
+        version: sidecar(node).map(|details| details.release.clone()),
+        has_digest: sidecar(node).and_then(|details| details.has_digest),
+        replicas_in_doubt: sidecar(node).map(|details| details.doubts.total),
+        ..FullNode::new(node.clone(), zone(node))
+    };
+    meant.map(full).collect()
 }
 
 pub(super) async fn nodes<C: Clone + Send + Sync + 'static>(api: web::Data<Api<C>>, request: HttpRequest) -> Answered {
     let state = api.recent(&request).await?;
-    Ok(json(&state.answer(&with_zones(&state, |_| true))))
+    Ok(json(&state.answer(&full_nodes(&state, |_| true))))
 }
 
 /// A virtual storage, if there are several.
@@ -63,7 +73,7 @@ pub(super) async fn node<C: Clone + Send + Sync + 'static>(
     let is_meant = |node: &Node| {
         node.storage == *storage && within.virtual_storage.as_ref().is_none_or(|name| *name == node.virtual_storage)
     };
-    let found = with_zones(&state, is_meant);
+    let found = full_nodes(&state, is_meant);
     if found.is_empty() {
         let known: Vec<&str> =
             state.built.data.overview.nodes.iter().take(20).map(|node| node.storage.as_str()).collect();

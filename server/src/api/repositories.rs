@@ -5,7 +5,7 @@ use crate::{
     access::Role,
     explain,
     model::{self, Acknowledged, Acknowledgement, Lookup, Source, UpToDateReplica},
-    overview::sidecars::{findings, sentence},
+    overview::sidecars::{doubts, findings, sentence},
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use quorate::{
@@ -157,7 +157,9 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
         let (of, path) = (&snapshot.facts.virtual_storage, snapshot.facts.relative_path.as_str());
         let reports = supervisor.sidecar_reports();
         let found = findings(&reports).filter(|(node, found)| node.virtual_storage == *of && found.path == path);
-        let sidecars = supervisor.has_sidecars(of).then(|| found.map(|(_, found)| sentence(found)).collect());
+        let details = supervisor.sidecar_details();
+        let sentences = found.map(|(_, found)| sentence(found)).chain(doubts(&snapshot.facts, &details));
+        let sidecars = supervisor.has_sidecars(of).then(|| sentences.collect());
         let (state, voter) = (supervisor.repository_state(&snapshot.facts), supervisor.voter());
         Ok(explain::explain(&snapshot, state, last, voter.as_ref(), pause.as_ref(), &conditions, sidecars))
     });

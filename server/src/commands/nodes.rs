@@ -22,7 +22,7 @@ impl Nodes {
 }
 
 fn print(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
-    let row = |FullNode { node, zone, .. }: &FullNode| {
+    let row = |FullNode { node, zone, version, replicas_in_doubt, .. }: &FullNode| {
         let votes = node.votes.iter().map(|vote| format!("{} {}", vote.supervisor, vote.opinion));
         let mut notes = Vec::new();
         if node.draining {
@@ -34,6 +34,9 @@ fn print(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
         if node.priority != 100 {
             notes.push(format!("priority {}", node.priority));
         }
+        if let Some(replicas) = replicas_in_doubt.filter(|replicas| *replicas > 0) {
+            notes.push(format!("{} in doubt", printer.number(replicas)));
+        }
         vec![
             node.virtual_storage.clone(),
             node.storage.clone(),
@@ -44,9 +47,11 @@ fn print(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
             notes.join(", "),
             node.address.clone(),
             zone.clone().unwrap_or_default(),
+            version.clone().unwrap_or_default(),
         ]
     };
-    let header = vec!["VIRTUAL STORAGE", "NODE", "HEALTH", "SINCE", "PRIMARIES", "VOTES", "NOTES", "ADDRESS", "ZONE"];
+    let header =
+        vec!["VIRTUAL STORAGE", "NODE", "HEALTH", "SINCE", "PRIMARIES", "VOTES", "NOTES", "ADDRESS", "ZONE", "VERSION"];
     let rows = |answer: &Answer<Vec<FullNode>>| Rows { header, rows: answer.data.iter().map(row).collect() };
     Ok(Exit::well_if(
         printer.answer(answer, rows, |_, table| table)?.data.iter().all(|node| node.node.verdict == Verdict::Healthy),

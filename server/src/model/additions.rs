@@ -40,13 +40,22 @@ pub struct FullNode {
     /// The place where it is, such as a rack or a site; `null`: not known.
     #[serde(default)]
     pub zone: Option<String>,
+    /// The release that its sidecar runs; `null`: it is no sidecar, or has no control stream.
+    #[serde(default)]
+    pub version: Option<String>,
+    /// Whether the service behind its sidecar computes digests; `null`: not known.
+    #[serde(default)]
+    pub has_digest: Option<bool>,
+    /// The number of its replicas that are in doubt until their primaries have checked them; `null`: not known.
+    #[serde(default)]
+    pub replicas_in_doubt: Option<u64>,
 }
 
 impl FullNode {
     /// Adds the zone.
     #[must_use]
     pub fn new(node: Node, zone: Option<String>) -> Self {
-        Self { node, zone }
+        Self { node, zone, version: None, has_digest: None, replicas_in_doubt: None }
     }
 }
 

@@ -16,6 +16,7 @@ use quorate::{
         inspection::{ChangeSummary, StateCount},
         labels::ClusterLabels,
         settings::Settings,
+        sidecar::Details,
     },
     store::{Operation, UnfinishedCopy, VacuumBlocker},
 };
@@ -91,6 +92,8 @@ pub struct Facts {
     pub labels: ClusterLabels,
     /// What the nodes report that are sidecars.
     pub sidecars: Reports,
+    /// The rest of those reports.
+    pub sidecar_details: BTreeMap<NodeId, Details>,
     /// What moves; `None` until it has been read, and where replicas do not move.
     pub placement: Option<Arc<PlacementReport>>,
 }

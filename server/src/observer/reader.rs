@@ -281,6 +281,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             router: self.router.get().map(|waiting| waiting.status()),
             labels: self.supervisor.labels(),
             sidecars: self.supervisor.sidecar_reports(),
+            sidecar_details: self.supervisor.sidecar_details(),
             placement: self.placement.timed().and_then(|read| read.value),
         }
     }

@@ -7,6 +7,7 @@ use super::{
 use crate::{
     api::{Refusal, target},
     explain::lacking,
+    overview::sidecars::unreliable,
     words::{count, duration, number, quoted},
 };
 use quorate::{
@@ -18,7 +19,10 @@ use quorate::{
         inspection::{Impact, PlannedStop},
     },
 };
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 /// Maximum number of repositories that are named.
 const NAMED_MAX: usize = 10;
@@ -120,7 +124,11 @@ struct Stop {
 impl Stop {
     async fn predict<C: Clone + Send + Sync + 'static>(at: &Supervisor<C>, nodes: &[NodeId]) -> Result<Stop, Error> {
         let (states, conditions) = (at.repository_states().await?, at.conditions().await?);
-        let stop = PlannedStop::new(conditions.clone(), nodes.iter().cloned().collect());
+        let mut unreliable = unreliable(&at.sidecar_reports(), &at.sidecar_details());
+        let healthy: BTreeSet<NodeId> = conditions.healthy().collect();
+        unreliable.retain(|node, _| healthy.contains(node) && !nodes.contains(node));
+        let stop = PlannedStop::new(conditions.clone(), nodes.iter().cloned().collect())
+            .without_relying_on(unreliable.keys().cloned());
         let (impact, mut details) = (stop.impact(&states), Vec::new());
         if impact.affected() == 0 {
             return Ok(Stop { impact, details });
@@ -143,6 +151,8 @@ impl Stop {
         let is_near = |other: &&NodeId| nodes.iter().any(|node| node.virtual_storage == other.virtual_storage);
         let others = stop.others().iter().filter(is_near).take(NAMED_MAX);
         details.extend(others.map(|other| format!("{} is draining, too, and counts as stopped", other.storage)));
+        let unreliable = unreliable.iter().filter(|(node, _)| is_near(node)).take(NAMED_MAX);
+        details.extend(unreliable.map(|(node, why)| format!("{} {why}, and counts as stopped", node.storage)));
         Ok(Stop { impact, details })
     }
 

@@ -30,11 +30,16 @@ use quorate::{
         ids::{NodeId, VirtualStorage},
         inspection::{ChangeSummary, Conditions, Elections, Impact, StateCount},
         labels::{ClusterLabels, Zone},
+        sidecar::Details,
         time::Age,
     },
     store::Operation,
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 /// Maximum number of changes of primaries in the overview, and of operations.
 const CHANGES_MAX: usize = 100;
@@ -57,6 +62,8 @@ pub(crate) struct Built {
     /// What forecasts are made from; `None` until the repositories have been counted.
     counted: Option<(Conditions, Arc<Vec<StateCount>>)>,
     labels: ClusterLabels,
+    /// What the sidecars with a control stream say about themselves.
+    pub(crate) sidecars: BTreeMap<NodeId, Details>,
 }
 
 impl Built {
@@ -164,7 +171,7 @@ pub(crate) fn build(facts: &Facts) -> Built {
         placement,
     };
     let (from, complete_until) = (facts.name.clone(), facts.complete_until);
-    Built { data, from, source, age, complete_until, what_if, counted, labels }
+    Built { data, from, source, age, complete_until, what_if, counted, labels, sidecars: facts.sidecar_details.clone() }
 }
 
 /// `None` until the write quorum has been read: counts without it would promise too much.

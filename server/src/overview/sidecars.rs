@@ -7,10 +7,12 @@ use crate::{
     words::{count, duration, millis, quoted, size},
 };
 use quorate::rules::{
+    election::ElectionFacts,
     ids::NodeId,
-    sidecar::{Condition, Finding, Report},
+    sidecar::{Condition, Details, Finding, Report, needs_check},
 };
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -22,6 +24,8 @@ pub(crate) type Reports = BTreeMap<NodeId, Result<Report, String>>;
 const VOTE_MAX: Duration = Duration::from_secs(60);
 /// Lag that lasts longer is worth a warning.
 const LAG_MAX: Duration = Duration::from_secs(60);
+/// Doubts that last longer are worth a warning. Supervisors resolve most within a second.
+const DOUBT_MAX: Duration = Duration::from_secs(3);
 
 /// Each with the replica's node. Replicas that have outvoted their primary were right to differ from it, and are left out.
 pub(crate) fn findings(reports: &Reports) -> impl Iterator<Item = (NodeId, &Finding)> {
@@ -64,6 +68,27 @@ pub(crate) fn sentence(Finding { path, storage, condition, age }: &Finding) -> S
     }
 }
 
+/// The sidecars whose replicas may not serve although the database has them as up to date, each with the reason.
+pub(crate) fn unreliable(reports: &Reports, details: &BTreeMap<NodeId, Details>) -> BTreeMap<NodeId, &'static str> {
+    let reason = |node| match details.get(node) {
+        None => Some("has no control stream"),
+        Some(details) => (details.doubts.total > 0).then_some("has replicas in doubt"),
+    };
+    reports.keys().filter_map(|node| Some((node.clone(), reason(node)?))).collect()
+}
+
+/// A sentence for each up-to-date replica of a repository that is in doubt.
+pub(crate) fn doubts(facts: &ElectionFacts, details: &BTreeMap<NodeId, Details>) -> impl Iterator<Item = String> {
+    details.iter().filter(|(node, _)| needs_check(facts, node)).filter_map(|(node, details)| {
+        let is = match details.doubts.contains(facts.repository) {
+            Some(false) => return None,
+            Some(true) => "is",
+            None => "may be",
+        };
+        Some(format!("{} on {} {is} in doubt, until its primary has checked it.", facts.relative_path, node.storage))
+    })
+}
+
 /// Whether all nodes are sidecars.
 pub(super) fn are_all(facts: &Facts) -> bool {
     !facts.sidecars.is_empty() && facts.sidecars.len() == facts.nodes.len()
@@ -90,6 +115,14 @@ pub(super) fn problems(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<Problem
         Problem { level: Level::Critical, ..of_node(node, text) }
     });
     let mut problems: Vec<Problem> = mixed.take(LISTED_MAX).chain(of_nodes.take(LISTED_MAX)).collect();
+    let mut doubting: Vec<_> = facts.sidecar_details.iter().filter(|(_, details)| details.doubts.total > 0).collect();
+    doubting.sort_by_key(|(_, details)| Reverse(details.doubts.age));
+    problems.extend(doubting.into_iter().take(LISTED_MAX).map(|(node, Details { doubts, .. })| {
+        let replicas = count(doubts.total, "replica", "replicas");
+        let are = if doubts.total == 1 { "is" } else { "are" };
+        let text = format!("{replicas} on {} {are} in doubt, for {}.", node.storage, duration(millis(doubts.age)));
+        Problem { level: if doubts.age < DOUBT_MAX { Level::Ok } else { Level::Warning }, ..of_node(node, text) }
+    }));
     let mut found: Vec<&Finding> =
         findings(&facts.sidecars).filter(|(node, _)| healthy.contains(node)).map(|(_, found)| found).collect();
     found.sort_by(|one, other| one.condition.cmp(&other.condition));

@@ -8,6 +8,7 @@ mod import;
 mod operations;
 mod placement;
 mod removals;
+mod sidecars;
 mod snapshots;
 
 use actix_web::{
@@ -28,6 +29,7 @@ use quorate::{
         prometheus::{Prometheus, Registry},
     },
     testing::{cluster, probe::ScriptedTransport, wait},
+    transport::Transport,
 };
 use quorate_server::{Api, Caller, Role};
 use serde_json::{Value, json};
@@ -51,13 +53,23 @@ impl World {
     /// A supervisor with this name on a store that the test keeps for itself.
     async fn on(store: Arc<dyn Store>, name: &str) -> World {
         let transport = ScriptedTransport::default();
+        World::over(store, name, transport.clone(), transport).await
+    }
+
+    /// The same with a `wrapper` around the scripted nodes.
+    async fn over(
+        store: Arc<dyn Store>,
+        name: &str,
+        transport: ScriptedTransport,
+        wrapper: impl Transport<Connection = u64>,
+    ) -> World {
         let mut config = Config::new(Profile::Lan, "sqlite:unused");
         config.name = Some(name.parse().unwrap());
         config.heartbeat = Duration::from_millis(200);
         config.virtual_storages = cluster::scripted(["g1", "g2", "g3"]);
         let mut registry = Registry::default();
         let meter = Meter::new(Prometheus::register(&mut registry));
-        let ports = Ports::new(store, transport.clone()).metered(meter);
+        let ports = Ports::new(store, wrapper).metered(meter);
         let supervisor = Supervisor::assemble(config, ports).await.unwrap();
         let api = Api::new(supervisor.clone()).unwrap().with_metrics(Arc::new(registry));
         World { store: Arc::default(), transport, supervisor, api }

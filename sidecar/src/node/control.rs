@@ -1,10 +1,14 @@
 //! The control streams of supervisors. Over them the engine asks for what needs the database, so it needs no address or credential of it.
 
 use super::{Node, usage};
+use crate::doubts::CheckResult;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate::{
-    rules::sidecar::{FromSidecar, Order, Reply, Report, Request, RequestKind, ToSidecar},
+    rules::sidecar::{
+        Check, FromSidecar, Hello, Order, Reply, Report, Request, RequestKind, SidecarMessage, SupervisorMessage,
+        ToSidecar, Versions,
+    },
     transport::grpc::BytesCodec,
 };
 use std::{
@@ -59,7 +63,7 @@ impl Supervisors {
     }
 }
 
-fn send(to: &Outgoing, message: &FromSidecar) -> Result<(), Status> {
+fn send(to: &Outgoing, message: &impl serde::Serialize) -> Result<(), Status> {
     let message = serde_json::to_vec(message).map_err(|error| Status::internal(error.to_string()))?;
     to.try_send(Ok(message.into())).map_err(|_| Status::unavailable("the supervisor does not read its messages"))
 }
@@ -89,10 +93,11 @@ async fn run(node: Arc<Node>, incoming: Streaming<Bytes>, outgoing: Outgoing) {
     let Err(status) = serve(&node, number, incoming, &outgoing).await;
     let awaited = node.supervisors.all().remove(&number).into_iter().flat_map(|supervisor| supervisor.awaited);
     awaited.for_each(|(path, id)| node.engine.order(&path, Order::Reply(id, Reply::Failed)));
+    node.engine.release_checks(number);
     _ = outgoing.try_send(Err(status));
 }
 
-async fn next(incoming: &mut Streaming<Bytes>) -> Result<ToSidecar, Status> {
+async fn next(incoming: &mut Streaming<Bytes>) -> Result<SupervisorMessage, Status> {
     let message = timeout(ToSidecar::SILENCE_MAX, incoming.next()).await.ok().flatten();
     let message = message.ok_or_else(|| Status::unavailable("it has heard nothing from this supervisor"))??;
     let unreadable = |error| Status::invalid_argument(format!("it has another version than this supervisor: {error}"));
@@ -105,102 +110,128 @@ async fn serve(
     mut incoming: Streaming<Bytes>,
     outgoing: &Outgoing,
 ) -> Result<Infallible, Status> {
-    let ToSidecar::Hello(mut hello) = next(&mut incoming).await? else {
+    let SupervisorMessage::Hello { hello, versions } = next(&mut incoming).await? else {
         return Err(Status::invalid_argument("the stream must begin with `Hello`"));
     };
+    let version = Versions::negotiate(versions, Versions::OWN).map_err(Status::failed_precondition)?;
     node.membership.join(&hello).await.map_err(Status::failed_precondition)?;
+
     let supervisor = Supervisor { outgoing: outgoing.clone(), deciding_at: None, awaited: HashMap::new() };
     node.supervisors.all().insert(number, supervisor);
-    let (mut tasks, mut commands) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
+    let mut session = Session {
+        node,
+        number,
+        outgoing,
+        version,
+        hello,
+        is_deciding: false,
+        tasks: JoinSet::new(),
+        commands: HashMap::new(),
+    };
     loop {
-        match next(&mut incoming).await? {
-            ToSidecar::Hello(next) => {
-                hello = next;
+        session.handle(next(&mut incoming).await?).await?;
+    }
+}
+
+/// One stream, after its handshake.
+struct Session<'a> {
+    node: &'a Arc<Node>,
+    number: u64,
+    outgoing: &'a Outgoing,
+    /// The newest that both sides speak.
+    version: u32,
+    hello: Hello,
+    /// By the last heartbeat.
+    is_deciding: bool,
+    tasks: JoinSet<()>,
+    /// The tasks, by the supervisor's numbers.
+    commands: HashMap<u64, AbortHandle>,
+}
+
+impl Session<'_> {
+    async fn handle(&mut self, message: SupervisorMessage) -> Result<(), Status> {
+        use SupervisorMessage::V1;
+        let node = Arc::clone(self.node);
+        match message {
+            SupervisorMessage::Hello { hello, .. } => {
                 node.membership.join(&hello).await.map_err(Status::failed_precondition)?;
+                self.hello = hello;
             }
-            ToSidecar::Heartbeat { is_deciding } => {
-                // The last `Hello` may be a late one, or from a supervisor without the database.
-                if is_deciding {
-                    node.membership.learn(&hello);
-                }
-                node.supervisors.with(number, |of| of.deciding_at = is_deciding.then(Instant::now));
-                let ((findings, totals), log) = (node.engine.findings(), node.membership.log());
-                let (problem, blocked) = (node.health.problem(), node.engine.blocked());
-                let usage = *node.meter.last.borrow();
-                send(outgoing, &FromSidecar::Report(Report { log, problem, findings, totals, blocked, usage }))?;
-                while tasks.try_join_next().is_some() {}
-                commands.retain(|_, task| !task.is_finished());
+            SupervisorMessage::Checked(check) => self.end_check(check, CheckResult::Passed)?,
+            SupervisorMessage::CheckFailed(check) => self.end_check(check, CheckResult::Failed)?,
+            V1(ToSidecar::Heartbeat { is_deciding }) => {
+                self.is_deciding = is_deciding;
+                self.heartbeat()?;
             }
-            ToSidecar::Silent(peer) => node.engine.mark_silent(peer),
-            ToSidecar::Order(path, order) => {
-                node.supervisors.with(number, |Supervisor { awaited, .. }| match &order {
+            V1(ToSidecar::Silent(peer)) => node.engine.mark_silent(peer),
+            V1(ToSidecar::Order(path, order)) => {
+                node.supervisors.with(self.number, |Supervisor { awaited, .. }| match &order {
                     Order::Reply(id, _) if awaited.get(&*path) != Some(id) => {}
                     Order::Reply(..) | Order::Fence(_) | Order::Import(..) => drop(awaited.remove(&*path)),
                 });
                 node.engine.order(&path, order);
             }
-            ToSidecar::Command(path, id, command) => {
-                let (node, outgoing) = (Arc::clone(node), outgoing.clone());
-                let task = tasks.spawn(async move {
-                    let done = node.engine.command(&path, command).await.map_err(|error| error.to_string());
-                    _ = send(&outgoing, &FromSidecar::Done(id, done));
-                });
-                commands.insert(id, task);
+            V1(ToSidecar::Command(path, id, command)) => {
+                self.spawn(id, async move { node.engine.command(&path, command).await });
             }
-            ToSidecar::Measure(id) => {
-                let (node, outgoing) = (Arc::clone(node), outgoing.clone());
-                let task = tasks.spawn(async move {
-                    let done = usage::measure(&node, |sizes| _ = send(&outgoing, &FromSidecar::Sizes(id, sizes))).await;
-                    _ = send(&outgoing, &FromSidecar::Done(id, done.map_err(|error| error.to_string())));
-                });
-                commands.insert(id, task);
+            V1(ToSidecar::Measure(id)) => {
+                let outgoing = self.outgoing.clone();
+                let send_sizes = move |sizes| _ = send(&outgoing, &FromSidecar::Sizes(id, sizes));
+                self.spawn(id, async move { usage::measure(&node, send_sizes).await });
             }
-            ToSidecar::Cancel(id) => commands.remove(&id).iter().for_each(AbortHandle::abort),
+            V1(ToSidecar::Cancel(id)) => {
+                if let Some(task) = self.commands.remove(&id) {
+                    task.abort();
+                }
+            }
+            _ => return Err(Status::unimplemented("it does not know a message of this supervisor")),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Settings, Sidecar};
-    use futures_util::FutureExt as _;
-    use quorate::rules::sidecar::Hello;
-
-    /// Opens a control stream with these addresses. Returns a function that sends a heartbeat, and waits for its report.
-    async fn connect(node: &Arc<Node>, addresses: &[(&str, &str)]) -> impl AsyncFnMut(bool) + use<> {
-        let (sender, mut queue) = mpsc::unbounded_channel();
-        let send = move |message| sender.send(Bytes::from(serde_json::to_vec(&message).unwrap())).unwrap();
-        send(ToSidecar::Hello(Hello {
-            cluster: "c".parse().unwrap(),
-            virtual_storage: "v".parse().unwrap(),
-            storage: "g1".parse().unwrap(),
-            addresses: addresses.iter().map(|(name, at)| (name.parse().unwrap(), (*at).to_owned())).collect(),
-        }));
-        let service = tower::service_fn(|request| accept(Arc::clone(node), request).map(Ok::<_, Infallible>));
-        let request = tonic::Request::new(stream::poll_fn(move |context| queue.poll_recv(context)));
-        let method = http::uri::PathAndQuery::from_static(ToSidecar::METHOD);
-        let mut reports = tonic::client::Grpc::new(service).streaming(request, method, BytesCodec).await.unwrap();
-        async move |is_deciding| {
-            send(ToSidecar::Heartbeat { is_deciding });
-            reports.get_mut().message().await.unwrap().unwrap();
-        }
+        Ok(())
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_supervisor_with_an_outdated_list_of_nodes_cuts_no_sidecar_off() {
-        let directory = tempfile::tempdir().unwrap();
-        let service = tower::service_fn(async |_| Ok::<_, Infallible>(http::Response::new(Body::empty())));
-        let sidecar =
-            Sidecar::open(Settings::new("g1".parse().unwrap(), directory.path().into()), service, None).unwrap();
-        let address = |name: &str| sidecar.node.membership.peer(&name.parse().unwrap()).unwrap().0.to_string();
-        let mut current = connect(&sidecar.node, &[("g2", "tcp://new:1"), ("g3", "tcp://added:1")]).await;
-        current(true).await;
-        let mut outdated = connect(&sidecar.node, &[("g2", "tcp://old:1")]).await;
-        outdated(false).await;
-        assert_eq!(address("g3"), "tcp://added:1");
-        current(true).await;
-        outdated(false).await;
-        assert_eq!(address("g2"), "tcp://new:1");
+    /// Runs the command with this number, and sends its result.
+    fn spawn<E: ToString>(&mut self, id: u64, work: impl Future<Output = Result<(), E>> + Send + 'static) {
+        let outgoing = self.outgoing.clone();
+        let task = self.tasks.spawn(async move {
+            let done = work.await.map_err(|error| error.to_string());
+            _ = send(&outgoing, &FromSidecar::Done(id, done));
+        });
+        self.commands.insert(id, task);
+    }
+
+    fn heartbeat(&mut self) -> Result<(), Status> {
+        let node = self.node;
+        // The last `Hello` may be a late one, or from a supervisor without the database.
+        if self.is_deciding {
+            node.membership.learn(&self.hello);
+        }
+        node.supervisors.with(self.number, |supervisor| supervisor.deciding_at = self.is_deciding.then(Instant::now));
+        while self.tasks.try_join_next().is_some() {}
+        self.commands.retain(|_, task| !task.is_finished());
+        self.ask_for_checks()?;
+
+        let (findings, totals) = node.engine.findings();
+        let report = Report {
+            log: node.membership.log(),
+            problem: node.health.problem(),
+            findings,
+            totals,
+            blocked: node.engine.blocked(),
+            usage: *node.meter.last.borrow(),
+        };
+        send(self.outgoing, &SidecarMessage::Report { report, details: node.engine.details() })
+    }
+
+    fn end_check(&self, check: Check, result: CheckResult) -> Result<(), Status> {
+        self.node.engine.end_check(self.number, check, result);
+        self.ask_for_checks()
+    }
+
+    fn ask_for_checks(&self) -> Result<(), Status> {
+        if self.version < 2 || !self.is_deciding {
+            return Ok(());
+        }
+        let checks = self.node.engine.take_checks(self.number);
+        if checks.is_empty() { Ok(()) } else { send(self.outgoing, &SidecarMessage::Checks(checks)) }
     }
 }

@@ -14,6 +14,8 @@
 mod backup;
 mod calls;
 mod control;
+#[cfg(test)]
+mod control_tests;
 mod health;
 mod membership;
 mod peers;

@@ -153,6 +153,7 @@ pub struct PlannedStop {
     conditions: Conditions,
     nodes: BTreeSet<NodeId>,
     others: BTreeSet<NodeId>,
+    unreliable: BTreeSet<NodeId>,
 }
 
 impl PlannedStop {
@@ -166,7 +167,20 @@ impl PlannedStop {
             |node: &&NodeId| conditions.verdict(&node.virtual_storage, &node.storage) == Some(Verdict::Undecided);
         let undecided = nodes.iter().filter(is_undecided).cloned().collect();
         let others = conditions.draining().filter(|node| !nodes.contains(node)).collect();
-        Self { conditions: conditions.with_verdict(&undecided, Verdict::Healthy), nodes, others }
+        Self {
+            conditions: conditions.with_verdict(&undecided, Verdict::Healthy),
+            nodes,
+            others,
+            unreliable: BTreeSet::new(),
+        }
+    }
+
+    /// Counts these nodes as stopped, too, because nothing shows that their replicas would serve.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_relying_on(mut self, nodes: impl IntoIterator<Item = NodeId>) -> Self {
+        self.unreliable.extend(nodes.into_iter().filter(|node| !self.nodes.contains(node)));
+        self
     }
 
     /// The other draining nodes.
@@ -202,8 +216,11 @@ impl PlannedStop {
             return None;
         }
         let subject = self.conditions.subject(state);
-        let (now, after) = (subject.assess(|_| false), subject.assess(|storage| self.stops(state, storage)));
-        let contributes = || subject.assess(among(&self.others, state)) != after;
+        let is_unreliable = among(&self.unreliable, state);
+        let now = subject.assess(|_| false);
+        let after = subject.assess(|storage| self.stops(state, storage) || is_unreliable(storage));
+        let contributes =
+            || subject.assess(|storage| among(&self.others, state)(storage) || is_unreliable(storage)) != after;
         (after.access < now.access && contributes()).then_some([now, after])
     }
 

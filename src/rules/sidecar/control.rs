@@ -1,4 +1,5 @@
 //! The control stream, which each supervisor keeps open to each sidecar. Its messages are JSON. Any of them may be lost.
+//! These are the messages of version 1, whose shape is fixed.
 
 use super::{Claim, Report, Route, State};
 use crate::rules::{

@@ -1,11 +1,15 @@
 //! What supervisors and routers have in common with sidecars, and how a supervisor responds to a sidecar's primary.
-//! `sidecar/README.md` has the protocol. It holds only within one version.
+//! `sidecar/README.md` has the protocol.
 
+mod checks;
 mod control;
 mod report;
+mod versions;
 
+pub use checks::{Check, CheckKind, Doubts, needs_check};
 pub use control::{BackupCall, Command, FromSidecar, Hello, Order, Reply, Request, RequestKind, ToSidecar};
 pub use report::{Condition, Finding, Report, Totals, Usage};
+pub use versions::{Details, SidecarMessage, SupervisorMessage, Versions};
 
 use super::{
     election::{ElectionFacts, Refusal, SwitchoverRefusal, check_switchover},

@@ -1,9 +1,11 @@
 //! The supervisor's side of the sidecars' protocol (`sidecar/README.md`).
 //!
-//! A node is a sidecar if its recorded epoch log says so. `streams` keeps a control stream open to each, and `requests` does in the
-//! database what their primaries ask for. This file has what the supervisor itself asks of them.
+//! A node is a sidecar if its recorded epoch log says so. `streams` has the table of all, and `control` keeps the stream to each.
+//! `requests` and `checks` do what sidecars ask for. This file has what the supervisor itself asks of them.
 
 mod backup;
+mod checks;
+mod control;
 mod requests;
 mod silence;
 mod streams;
@@ -17,8 +19,8 @@ use crate::{
         election::{ElectionFacts, Target},
         health::Verdict,
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
-        quorum::WriteQuorum,
-        sidecar::{Claim, Command, Report, Route, ToSidecar},
+        quorum::{ReplicaSet, WriteQuorum},
+        sidecar::{Claim, Command, Details, Report, Route, ToSidecar},
     },
 };
 use futures_util::{StreamExt as _, TryFutureExt as _, future::join_all, stream::FuturesUnordered};
@@ -48,6 +50,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     #[must_use]
     pub fn sidecar_reports(&self) -> BTreeMap<NodeId, Result<Report, String>> {
         self.inner.sidecars.reports()
+    }
+
+    /// The rest of the last report of each sidecar that has a control stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sidecar_details(&self) -> BTreeMap<NodeId, Details> {
+        self.inner.sidecars.details()
     }
 
     /// Has the sidecars of a repository compare the digests of their data at one position, while its writes pause. Returns when a
@@ -174,8 +183,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// The route that the strictest router would send.
     async fn route_of(&self, facts: &ElectionFacts) -> Result<Route, Error> {
         let (claim, replicas) = (Claim::of(facts).ok_or(Error::NoPrimary)?, self.replica_set(facts));
+        Ok(Route::new(claim, (facts.era, facts.facts_version), &replicas, self.strictest_quorum(&replicas).await?))
+    }
+
+    async fn strictest_quorum(&self, replicas: &ReplicaSet) -> Result<WriteQuorum, Error> {
         let demands = self.write_demands().await?.routers.into_values().flatten();
-        let quorum = demands.max_by_key(|quorum| replicas.needed(*quorum)).unwrap_or(WriteQuorum::Majority);
-        Ok(Route::new(claim, (facts.era, facts.facts_version), &replicas, quorum))
+        Ok(demands.max_by_key(|quorum| replicas.needed(*quorum)).unwrap_or(WriteQuorum::Majority))
     }
 }

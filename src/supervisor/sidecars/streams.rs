@@ -1,39 +1,24 @@
-//! Keeps a control stream open to each sidecar, whatever its health: a sidecar reaches no other node before it has one.
+//! The configured sidecars, each with its last report and the commands that it carries out.
 
+use super::{checks::CheckPermits, control::Control};
 use crate::{
     actors::NodeHandle,
     rules::{
-        backoff::Backoff,
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
-        sidecar::{FromSidecar, Hello, Order, Reply, Report, Request, ToSidecar, Usage},
+        sidecar::{Details, Order, Report, SupervisorMessage, ToSidecar, Usage},
     },
-    supervisor::{Supervisor, WeakSupervisor},
-    telemetry,
-};
-use futures_util::{
-    FutureExt as _, StreamExt as _,
-    stream::{self, FuturesUnordered},
+    supervisor::Supervisor,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
-    panic::AssertUnwindSafe,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 use tokio::{
     sync::{mpsc, oneshot},
     task::{AbortHandle, JoinSet},
-    time::{Instant, MissedTickBehavior, interval, sleep},
 };
 
-/// Short, because a sidecar that has restarted waits for it.
-const RECONNECT: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));
-/// Maximum number of one sidecar's requests that are carried out at a time. Further ones wait in the stream.
-const REQUESTS_MAX: usize = 256;
-/// Maximum number of messages that wait to be sent to one sidecar.
-const QUEUE_MAX: usize = 4_096;
 const NOT_CONNECTED: &str = "this supervisor has no connection to it";
 
 /// What a measurement returns. `None`: the service knows no sizes, or it was a command.
@@ -41,24 +26,35 @@ type Sizes = Option<Vec<(RepositoryId, u64)>>;
 
 /// The configured sidecars.
 #[derive(Default)]
-pub(in crate::supervisor) struct Streams(Mutex<BTreeMap<VirtualStorage, BTreeMap<NodeId, Sidecar>>>);
+pub(in crate::supervisor) struct Streams {
+    sidecars: Mutex<BTreeMap<VirtualStorage, BTreeMap<NodeId, Sidecar>>>,
+    pub(super) permits: CheckPermits,
+}
 
-struct Sidecar {
+pub(super) struct Sidecar {
     /// `None` between two streams.
-    outgoing: Option<mpsc::Sender<ToSidecar>>,
+    pub(super) outgoing: Option<mpsc::Sender<SupervisorMessage>>,
     /// Each with the sizes that have arrived for it.
-    commands: BTreeMap<u64, (oneshot::Sender<Result<Sizes, String>>, Sizes)>,
+    pub(super) commands: BTreeMap<u64, (oneshot::Sender<Result<Sizes, String>>, Sizes)>,
     last_command: u64,
-    report: Result<Report, String>,
+    pub(super) report: Result<Report, String>,
+    /// Of the last report, also after its stream has ended.
+    pub(super) details: Details,
 }
 
 impl Sidecar {
     fn new() -> Self {
-        Self { outgoing: None, commands: BTreeMap::new(), last_command: 0, report: Err(NOT_CONNECTED.to_owned()) }
+        Self {
+            outgoing: None,
+            commands: BTreeMap::new(),
+            last_command: 0,
+            report: Err(NOT_CONNECTED.to_owned()),
+            details: Details::default(),
+        }
     }
 
     fn send(&self, message: ToSidecar) -> Option<()> {
-        self.outgoing.as_ref()?.try_send(message).ok()
+        self.outgoing.as_ref()?.try_send(SupervisorMessage::V1(message)).ok()
     }
 }
 
@@ -74,10 +70,10 @@ impl Drop for Awaited<'_> {
 
 impl Streams {
     fn all(&self) -> MutexGuard<'_, BTreeMap<VirtualStorage, BTreeMap<NodeId, Sidecar>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sidecars.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with<T>(&self, node: &NodeId, change: impl FnOnce(&mut Sidecar) -> Option<T>) -> Option<T> {
+    pub(super) fn with<T>(&self, node: &NodeId, change: impl FnOnce(&mut Sidecar) -> Option<T>) -> Option<T> {
         change(self.all().get_mut(&node.virtual_storage)?.get_mut(node)?)
     }
 
@@ -87,6 +83,12 @@ impl Streams {
 
     pub(super) fn reports(&self) -> BTreeMap<NodeId, Result<Report, String>> {
         self.all().values().flatten().map(|(node, sidecar)| (node.clone(), sidecar.report.clone())).collect()
+    }
+
+    pub(super) fn details(&self) -> BTreeMap<NodeId, Details> {
+        let all = self.all();
+        let reporting = all.values().flatten().filter(|(_, sidecar)| sidecar.report.is_ok());
+        reporting.map(|(node, sidecar)| (node.clone(), sidecar.details.clone())).collect()
     }
 
     /// The repositories that serve no call, each with the sidecar that says so.
@@ -169,123 +171,5 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 }
             }
         });
-    }
-}
-
-/// The task of one sidecar.
-struct Control<C> {
-    supervisor: WeakSupervisor<C>,
-    streams: Arc<Streams>,
-    node: NodeHandle<C>,
-}
-
-impl<C: Clone + Send + Sync + 'static> Control<C> {
-    fn supervisor(&self) -> Result<Supervisor<C>, String> {
-        self.supervisor.upgrade().map_err(|error| error.to_string())
-    }
-
-    async fn keep(self) {
-        let (id, mut retry) = (self.node.node(), RECONNECT);
-        loop {
-            let served = AssertUnwindSafe(self.serve()).catch_unwind().await;
-            let Err(why) = served.unwrap_or_else(|_| Err("this supervisor has panicked during its request".to_owned()));
-            let before = self.streams.with(id, |sidecar| {
-                (sidecar.outgoing, sidecar.commands) = Default::default();
-                Some(std::mem::replace(&mut sidecar.report, Err(why.clone())))
-            });
-            let Ok(meter) = self.supervisor().map(|supervisor| supervisor.inner.meter.clone()) else { return };
-            if before.is_some_and(|before| before.is_ok()) {
-                retry.reset();
-                meter.sidecar(id, None);
-                telemetry::control_stream_ended(id, &why);
-            }
-            sleep(retry.pause()).await;
-        }
-    }
-
-    /// Runs one stream, on a connection of its own: after a partition TCP would take its time to recover an old one.
-    async fn serve(&self) -> Result<Infallible, String> {
-        let (id, (outgoing, mut queue)) = (self.node.node(), mpsc::channel(QUEUE_MAX));
-        let (place, mut config) =
-            ((self.node.address(), self.node.token()), self.supervisor()?.inner.nodes.subscribe());
-        let link = self.supervisor()?.open_link(&self.node).map_err(|error| error.to_string())?;
-        let messages = stream::poll_fn(move |context| queue.poll_recv(context)).boxed();
-        let mut incoming = self.supervisor()?.inner.transport.control(&link.connection.borrow(), messages);
-        let send = |message| outgoing.try_send(message).map_err(|_| "it does not read its messages".to_owned());
-        send(ToSidecar::Hello(self.hello()?))?;
-        self.streams.with(id, |sidecar| sidecar.outgoing.replace(outgoing.clone()));
-        let (mut requests, mut heartbeats) = (FuturesUnordered::new(), interval(ToSidecar::HEARTBEAT));
-        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut heard = Instant::now();
-        loop {
-            let has_room = requests.len() < REQUESTS_MAX;
-            tokio::select! {
-                biased;
-                _ = heartbeats.tick() => {
-                    if has_room && heard.elapsed() > ToSidecar::SILENCE_MAX {
-                        return Err(format!("it has sent nothing for {:?}", ToSidecar::SILENCE_MAX));
-                    }
-                    let is_deciding = self.is_trusted() && self.supervisor()?.database_error().is_none();
-                    send(ToSidecar::Heartbeat { is_deciding })?;
-                }
-                Some(()) = requests.next() => heard = if has_room { heard } else { Instant::now() },
-                message = incoming.next(), if has_room => {
-                    heard = Instant::now();
-                    match message.ok_or("it has closed the control stream")?? {
-                        FromSidecar::Request(path, request) => requests.push(self.respond(path, request)),
-                        FromSidecar::Done(number, result) => {
-                            self.streams.with(id, |sidecar| {
-                                let (sender, sizes) = sidecar.commands.remove(&number)?;
-                                sender.send(result.map(|()| sizes)).ok()
-                            });
-                        }
-                        FromSidecar::Sizes(number, more) => {
-                            self.streams.with(id, |sidecar| {
-                                sidecar.commands.get_mut(&number).map(|(_, sizes)| sizes.get_or_insert_default().extend(more))
-                            });
-                        }
-                        FromSidecar::Report(report) => {
-                            self.supervisor()?.inner.meter.sidecar(id, Some(&report.totals));
-                            self.streams.with(id, |sidecar| Some(std::mem::replace(&mut sidecar.report, Ok(report))));
-                        }
-                    }
-                }
-                Ok(()) = config.changed() => {
-                    if place != (self.node.address(), self.node.token()) {
-                        return Err("its address or its token has changed".to_owned());
-                    }
-                    send(ToSidecar::Hello(self.hello()?))?;
-                }
-            }
-        }
-    }
-
-    fn hello(&self) -> Result<Hello, String> {
-        let (supervisor, NodeId { virtual_storage, storage }) = (self.supervisor()?, self.node.node().clone());
-        let nodes = supervisor.nodes();
-        let beside = nodes.iter().filter(|node| node.node().virtual_storage == virtual_storage);
-        let addresses = beside.map(|node| (node.storage().clone(), node.address().to_string())).collect();
-        Ok(Hello { cluster: supervisor.cluster().clone(), virtual_storage, storage, addresses })
-    }
-
-    /// Whether the node has the data that the database expects, and the database was compared with the nodes. A primary with an empty
-    /// disk must not begin a history that the replicas would import, and a restored database must not issue an epoch again.
-    fn is_trusted(&self) -> bool {
-        let (id, Ok(supervisor)) = (self.node.node(), self.supervisor()) else { return false };
-        let reported = self.streams.with(id, |sidecar| Some(sidecar.report.as_ref().ok()?.log.clone()));
-        let shared = &supervisor.inner.shared;
-        let recorded = shared.epoch_logs.of(id).and_then(|log| log.id);
-        !*shared.is_starting.borrow() && self.node.is_healthy() && reported.is_some() && reported == recorded
-    }
-
-    async fn respond(&self, path: String, request: Request) {
-        let (node, mut order) = (self.node.node(), Some(Order::Reply(request.id, Reply::Failed)));
-        if let Some(supervisor) = self.supervisor().ok().filter(|_| self.is_trusted()) {
-            match supervisor.carry_out(node, &path, request).await {
-                Ok(result) => order = result,
-                Err(error) => telemetry::sidecar_request_failed(node, &path, &error),
-            }
-        }
-        order.into_iter().for_each(|order| self.streams.order(node, &path, order));
     }
 }

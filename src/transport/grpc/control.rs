@@ -1,23 +1,24 @@
 //! The supervisor's end of its streams to a sidecar.
 
 use super::{BytesCodec, Connection, codec};
-use crate::rules::sidecar::{BackupCall, FromSidecar, ToSidecar};
+use crate::rules::sidecar::{BackupCall, ToSidecar};
 use futures_util::{
     Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
 use http::uri::PathAndQuery;
 use prost::bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
 use std::{
     pin::Pin,
     task::{Context, Poll},
 };
 use tonic::{Request, Status};
 
-pub(super) fn open(
+pub(super) fn open<Sent: Serialize + 'static, Received: DeserializeOwned>(
     connection: Connection,
-    messages: BoxStream<'static, ToSidecar>,
-) -> BoxStream<'static, Result<FromSidecar, String>> {
+    messages: BoxStream<'static, Sent>,
+) -> BoxStream<'static, Result<Received, String>> {
     let decoded = |message: Result<Bytes, String>| {
         serde_json::from_slice(&message?)
             .map_err(|error| format!("it has another version than this supervisor: {error}"))
@@ -34,7 +35,7 @@ pub(super) fn backup(
 }
 
 /// Cannot fail: all keys are text.
-fn json(message: &impl serde::Serialize) -> Vec<u8> {
+fn json(message: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(message).unwrap_or_default()
 }
 

@@ -78,7 +78,7 @@ use crate::{
     rules::{
         election::Primary,
         epoch::Generation,
-        sidecar::{BackupCall, FromSidecar, ToSidecar},
+        sidecar::{BackupCall, FromSidecar, SidecarMessage, SupervisorMessage, ToSidecar},
     },
 };
 use advertised::AdvertisedByAddress;
@@ -355,6 +355,14 @@ impl Transport for GrpcTransport {
         chunks: BoxStream<'static, Vec<u8>>,
     ) -> BoxStream<'static, Result<Vec<u8>, String>> {
         control::backup(connection.get_ref().clone().surviving(), call, chunks)
+    }
+
+    fn control_stream(
+        &self,
+        connection: &NodeChannel,
+        messages: BoxStream<'static, SupervisorMessage>,
+    ) -> BoxStream<'static, Result<SidecarMessage, String>> {
+        control::open(connection.get_ref().clone().surviving(), messages)
     }
 
     fn control(

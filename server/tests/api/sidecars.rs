@@ -1,0 +1,181 @@
+//! What supervisors make of sidecars' reports. The sidecars are scripts.
+
+use crate::{LIMIT, World};
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use quorate::{
+    config::Secret,
+    rules::{
+        epoch::EpochLog,
+        ids::{EpochLogId, RepositoryId},
+        quorum::WriteQuorum,
+        sidecar::{
+            Check, CheckKind, Command, Details, Doubts, FromSidecar, Report, SidecarMessage, SupervisorMessage,
+            ToSidecar, Versions,
+        },
+    },
+    store::memory::MemoryStore,
+    testing::{probe::ScriptedTransport, wait},
+    transport::{DialError, Link, NodeAddress, Transport},
+};
+use quorate_server::{Caller, Role};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+#[derive(Default)]
+struct Script {
+    details: Details,
+    /// Sent after the next heartbeat.
+    checks: Vec<Check>,
+    commands: Vec<Command>,
+    results: Vec<SupervisorMessage>,
+}
+
+#[derive(Clone, Default)]
+struct Sidecars {
+    nodes: ScriptedTransport,
+    scripts: Arc<Mutex<BTreeMap<String, Script>>>,
+}
+
+fn log(name: &str) -> EpochLogId {
+    format!("sidecar-{name}").parse().unwrap()
+}
+
+impl Script {
+    fn respond(&mut self, name: &str, message: SupervisorMessage) -> Vec<SidecarMessage> {
+        match message {
+            SupervisorMessage::V1(ToSidecar::Heartbeat { .. }) => {
+                let (problem, findings, totals, blocked, usage) = Default::default();
+                let report = Report { log: log(name), problem, findings, totals, blocked, usage };
+                let checks = SidecarMessage::Checks(std::mem::take(&mut self.checks));
+                return vec![SidecarMessage::Report { report, details: self.details.clone() }, checks];
+            }
+            SupervisorMessage::V1(ToSidecar::Command(_, number, command)) => {
+                self.commands.push(command);
+                return vec![SidecarMessage::V1(FromSidecar::Done(number, Ok(())))];
+            }
+            SupervisorMessage::Checked(_) | SupervisorMessage::CheckFailed(_) => self.results.push(message),
+            _ => {}
+        }
+        Vec::new()
+    }
+}
+
+impl Transport for Sidecars {
+    type Connection = u64;
+
+    fn open(&self, address: &NodeAddress, token: Option<&Secret>) -> Result<Link<u64>, DialError> {
+        self.nodes.open(address, token)
+    }
+
+    fn control_stream(
+        &self,
+        _: &u64,
+        messages: BoxStream<'static, SupervisorMessage>,
+    ) -> BoxStream<'static, Result<SidecarMessage, String>> {
+        let sidecars = self.clone();
+        let mut name = String::new();
+        let respond = move |message| {
+            if let SupervisorMessage::Hello { hello, .. } = &message {
+                name = hello.storage.to_string();
+            }
+            stream::iter(sidecars.with(&name, |script| script.respond(&name, message)))
+        };
+        messages.flat_map(respond).map(Ok).boxed()
+    }
+}
+
+impl Sidecars {
+    /// With the repository `a`, whose primary is `g1`.
+    async fn start() -> (Self, World, RepositoryId) {
+        let sidecars = Self::default();
+        for name in ["g1", "g2", "g3"] {
+            let node = sidecars.nodes.node(&format!("tcp://{name}:1"));
+            node.epoch_log(None, EpochLog { id: Some(log(name)), highest: None });
+        }
+        let world = World::over(Arc::new(MemoryStore::default()), "s1", sidecars.nodes.clone(), sidecars.clone()).await;
+        let access = Arc::new(|_: &_| Some(Caller { name: "operator".to_owned(), role: Role::Admin }));
+        let world = World { api: world.api.clone().with_access(access), ..world };
+        world.supervisor.demand_write_quorum(WriteQuorum::Majority);
+        wait::until("all report", LIMIT, || world.supervisor.sidecar_details().len() == 3).await;
+        let repository = RepositoryId(world.create("a").await);
+        (sidecars, world, repository)
+    }
+
+    fn with<T>(&self, name: &str, change: impl FnOnce(&mut Script) -> T) -> T {
+        change(self.scripts.lock().unwrap().entry(name.to_owned()).or_default())
+    }
+
+    /// Whether the check passes.
+    async fn check(&self, name: &str, repository: RepositoryId, kind: CheckKind) -> bool {
+        let check = Check { repository, kind };
+        self.with(name, |script| script.checks.push(check));
+        wait::until("the check ends", LIMIT, || self.with(name, |script| !script.results.is_empty())).await;
+        self.with(name, |script| script.results.pop()) == Some(SupervisorMessage::Checked(check))
+    }
+}
+
+async fn plan_drain(world: &World) -> Value {
+    let request = json!({ "operation": { "do": "drain", "node": "g3" }, "dry_run": true });
+    world.operate("", &request).await.1["data"].take()
+}
+
+#[actix_web::test]
+async fn nodes_show_the_release_of_each_sidecar() {
+    let (sidecars, world, _) = Sidecars::start().await;
+    sidecars.with("g1", |script| {
+        script.details.release = "7.0.0".to_owned();
+        script.details.has_digest = Some(false);
+    });
+    let nodes = world.until("/api/v1/nodes", |nodes| nodes[0]["version"] == "7.0.0").await["data"].take();
+    assert_eq!(nodes[0]["has_digest"], false);
+    assert_eq!((&nodes[1]["version"], &nodes[1]["has_digest"]), (&json!("0.1.0"), &Value::Null));
+}
+
+#[actix_web::test]
+async fn a_drain_does_not_rely_on_a_sidecar_without_a_control_stream() {
+    let (sidecars, world, _) = Sidecars::start().await;
+    assert!(plan_drain(&world).await["next"].is_null());
+    sidecars.with("g2", |script| script.details.versions = Versions { min: 7, max: 9 });
+    world.until("/api/v1/status", |status| status.to_string().contains("upgrade the supervisor")).await;
+    let plan = plan_drain(&world).await;
+    assert!(plan["next"].is_string() && plan.to_string().contains("g2 has no control stream"), "{plan}");
+}
+
+#[actix_web::test]
+async fn replicas_in_doubt_are_reported_and_a_drain_does_not_rely_on_them() {
+    let (sidecars, world, repository) = Sidecars::start().await;
+    world.create("b").await;
+    for (seconds, level) in [(1, "ok"), (9, "warning")] {
+        let doubts = Doubts { total: 1, listed: [repository].into(), age: Duration::from_secs(seconds) };
+        sidecars.with("g2", |script| script.details.doubts = doubts);
+        let is_reported = |status: &Value| status.to_string().contains("1 replica on g2 is in doubt");
+        world.until("/api/v1/status", |status| is_reported(status) && status["level"] == level).await;
+    }
+    assert!(world.get("/api/v1/explain?path=a").await.to_string().contains("a on g2 is in doubt"));
+    assert!(!world.get("/api/v1/explain?path=b").await.to_string().contains("doubt"));
+    assert!(plan_drain(&world).await["next"].is_string());
+}
+
+#[actix_web::test]
+async fn a_primary_checks_only_replicas_on_which_the_database_counts() {
+    let (sidecars, world, repository) = Sidecars::start().await;
+    world.write("a", &["g1", "g2"]).await;
+    assert!(sidecars.check("g3", repository, CheckKind::Confirm).await);
+    assert!(sidecars.check("g2", RepositoryId(999), CheckKind::Confirm).await);
+    assert!(sidecars.check("g2", repository, CheckKind::Verify).await);
+    assert!(sidecars.check("g2", repository, CheckKind::Confirm).await);
+
+    world.dies("g2");
+    world.dies("g3");
+    world.until("/api/v1/status", |status| status["nodes_healthy"] == 1).await;
+    assert!(!sidecars.check("g1", repository, CheckKind::Confirm).await);
+    let commands = sidecars.with("g1", |script| script.commands.clone());
+    assert!(matches!(commands[..], [Command::Verify(_), Command::Confirm(_)]), "{commands:?}");
+}

@@ -1,0 +1,123 @@
+//! The versions of the control stream, and the messages of all of them.
+//!
+//! A supervisor announces its versions in its first message, and a sidecar in each report. Version 1 announces nothing. It ignores unknown
+//! fields and fails on unknown messages, so a peer gets a later message only after it has announced that version.
+
+use super::{Check, Doubts, FromSidecar, Hello, Report, ToSidecar};
+use serde::{Deserialize, Serialize};
+
+/// The versions of the control stream that a process speaks. Default: only version 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Versions {
+    /// The oldest.
+    pub min: u32,
+    /// The newest.
+    pub max: u32,
+}
+
+impl Default for Versions {
+    fn default() -> Self {
+        Self { min: 1, max: 1 }
+    }
+}
+
+impl Versions {
+    /// Those of this release.
+    pub const OWN: Self = Self { min: 1, max: 2 };
+
+    /// The newest version that both speak. The error is about the sidecar.
+    pub fn negotiate(supervisor: Self, sidecar: Self) -> Result<u32, String> {
+        let newest = supervisor.max.min(sidecar.max);
+        if newest >= supervisor.min.max(sidecar.min) {
+            return Ok(newest);
+        }
+        let older = if supervisor.max < sidecar.max { "supervisor" } else { "sidecar" };
+        Err(format!(
+            "it speaks versions {} to {} of the control stream, and the supervisor {} to {}: upgrade the {older}",
+            sidecar.min, sidecar.max, supervisor.min, supervisor.max
+        ))
+    }
+}
+
+/// A supervisor's message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SupervisorMessage {
+    /// [`ToSidecar::Hello`], with later fields.
+    Hello {
+        /// What version 1 reads.
+        #[serde(flatten)]
+        hello: Hello,
+        /// The supervisor's versions.
+        #[serde(default)]
+        versions: Versions,
+    },
+    /// Version 2. The check has succeeded, or is needless.
+    Checked(Check),
+    /// Version 2. The sidecar asks again after a backoff.
+    CheckFailed(Check),
+    /// Any other message of version 1.
+    #[serde(untagged)]
+    V1(ToSidecar),
+}
+
+impl SupervisorMessage {
+    /// What a sidecar of version 1 reads. `None`: it does not know the message.
+    #[must_use]
+    pub fn into_v1(self) -> Option<ToSidecar> {
+        match self {
+            Self::Hello { hello, .. } => Some(ToSidecar::Hello(hello)),
+            Self::V1(message) => Some(message),
+            _ => None,
+        }
+    }
+}
+
+/// A sidecar's message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum SidecarMessage {
+    /// [`FromSidecar::Report`], with later fields.
+    Report {
+        /// What version 1 reads.
+        #[serde(flatten)]
+        report: Report,
+        /// The rest.
+        #[serde(default)]
+        details: Details,
+    },
+    /// Version 2. Each gets [`SupervisorMessage::Checked`] or [`SupervisorMessage::CheckFailed`], unless the stream ends.
+    Checks(Vec<Check>),
+    /// Any other message of version 1.
+    #[serde(untagged)]
+    V1(FromSidecar),
+}
+
+/// What a sidecar reports since version 2. The default describes a sidecar of version 1.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Details {
+    /// Its versions.
+    pub versions: Versions,
+    /// The release of quorate that it runs.
+    pub release: String,
+    /// Whether its service computes digests. `None`: not known yet.
+    pub has_digest: Option<bool>,
+    /// Its replicas that are in doubt.
+    pub doubts: Doubts,
+}
+
+impl Default for Details {
+    fn default() -> Self {
+        Self { versions: Versions::default(), release: "0.1.0".to_owned(), has_digest: None, doubts: Doubts::default() }
+    }
+}
+
+impl Details {
+    /// Those of a sidecar of this release that has nothing to report.
+    #[must_use]
+    pub fn own() -> Self {
+        Self { versions: Versions::OWN, release: env!("CARGO_PKG_VERSION").to_owned(), ..Self::default() }
+    }
+}
