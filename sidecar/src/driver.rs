@@ -11,6 +11,7 @@ use crate::{
     service::{self, succeeds},
     snapshot::{self, Fetched},
     store::{self, Trim},
+    wire::MessageHead,
 };
 use futures_util::FutureExt as _;
 use quorate::rules::{ids::Storage, sidecar::Condition, time::Timestamp};
@@ -106,8 +107,7 @@ impl Driver {
         suspended: Option<Suspended>,
         events: &mut mpsc::UnboundedReceiver<Event>,
     ) -> io::Result<()> {
-        let stored;
-        (self.log.head, stored) = self.log.alone(|store, path, _| store.load(path)).await?;
+        let stored = self.log.load().await?;
         self.durable = stored.durable.clone();
         let mut replica = Replica::open(self.shared.name.clone(), stored, random(), suspended);
         let (mut wake, mut reported): (Option<Timestamp>, _) = (None, self.shared.now());
@@ -135,6 +135,8 @@ impl Driver {
                     None
                 }
             };
+            // Fails after damage: what the replica has in memory must confirm nothing any more.
+            self.shared.store.lease()?;
             let Some((input, told)) = input else { continue };
             let mut next = Some(input);
             while let Some(input) = next.take() {
@@ -215,6 +217,7 @@ impl Driver {
             Event::Trim(Trim { log, expired, excess }) => {
                 (log == self.log.head.log).then_some(Input::Trim { expired, excess })?
             }
+            Event::LogDamaged => return None,
             Event::Awaited(input, told) => return Some((input, Some(told))),
             Event::Rest(resting) => {
                 self.resting.push(resting);
@@ -267,7 +270,7 @@ impl Driver {
                 self.work.spawn(ended.map(move |_| Input::ExportFixed(call)));
                 self.finish(
                     call,
-                    Ok(Notice::Export { header, responses: shared.store.responses(self.log.head.log), pause }),
+                    Ok(Notice::Export { header, responses: shared.store.responses(self.log.head.log)?, pause }),
                 );
             }
             Effect::FetchSnapshot(ticket, claim) => {
@@ -306,7 +309,7 @@ impl Driver {
             }
             Effect::Outvoted(index) => {
                 let entry = self.log.entries(index..index + 1).await;
-                let method = entry.ok().and_then(|mut entry| Some(entry.pop()?.write?.request.method));
+                let method = entry.ok().flatten().and_then(|mut entry| Some(entry.pop()?.write?.request.method));
                 tracing::error!(path = &*path, method, "the replicas agree on another result than this primary's");
                 let method = method.filter(|method| method != service::VERIFY);
                 shared.findings.set(&path, &shared.name, Condition::Outvoted { method });
@@ -336,7 +339,7 @@ impl Driver {
     async fn send(&mut self, to: Storage, message: Message<Range<u64>>, is_throttled: bool) -> io::Result<()> {
         let mut indexes = 0..0;
         let message = message.map(|of_message| indexes = of_message);
-        let entries = self.log.entries(indexes).await?;
+        let Some(entries) = self.log.entries(indexes).await? else { return Ok(()) };
         if self.shared.silent.contains(&to) {
             // The message is sent all the same: the node may be back.
             self.mailbox.input(Input::Disconnected(to.clone()));
@@ -347,7 +350,8 @@ impl Driver {
         }
         // Later messages take the same way, or they would overtake the large one.
         let link = self.own_links.get(&way).cloned().unwrap_or_else(|| self.shared.link(way.0, is_throttled));
-        link.send(Outgoing { path: Arc::clone(&self.path), message: message.map(|()| entries), is_throttled });
+        let head = MessageHead { path: Arc::clone(&self.path), message: message.map(|()| entries.len() as u64) };
+        link.send(Outgoing { head, entries, log: self.log.head.log, is_throttled });
         Ok(())
     }
 }

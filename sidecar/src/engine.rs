@@ -3,7 +3,8 @@
 use crate::{
     doubts::Doubts,
     findings::Findings,
-    link::{self, Link, Network, SilentPeers, Stream},
+    handshake::{self, Version1Peers},
+    link::{Link, Network, SilentPeers, Stream},
     mailbox::{Caller, Event, Notice, random},
     options::Options,
     payload::{Body, Incomplete, Payload},
@@ -11,10 +12,10 @@ use crate::{
     read,
     repositories::Repositories,
     service::{self, Service},
-    snapshot::{self, Snapshots, TRANSFERS_MAX},
-    store::{Batches, Store, Sweeper},
+    snapshot::{Snapshots, TRANSFERS_MAX},
+    store::{Batches, Store},
+    sweep,
     throttle::Throttle,
-    wire::{self, Hello},
 };
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -33,18 +34,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 use tokio::{
-    io::BufStream,
     sync::{Semaphore, mpsc, oneshot, watch},
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 use tower::BoxError;
 
-/// Changes with each boot of a Linux machine. Elsewhere each start counts as a reboot.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Replicas get the time to receive a write at this rate: 20 MB a second.
 const NANOS_PER_BYTE: u64 = 50;
-const HELLO_WITHIN: Duration = Duration::from_secs(10);
 
 /// What an [`Engine`] is connected to.
 pub struct Ports<S> {
@@ -105,7 +101,7 @@ pub(crate) struct Shared {
     pub(crate) findings: Findings,
     pub(crate) doubts: Doubts,
     /// Why the last sweep could not write to the store.
-    failure: Mutex<Option<String>>,
+    pub(crate) failure: Mutex<Option<String>>,
     /// The calls that the service should have ended by now.
     pub(crate) overdue: watch::Sender<Vec<String>>,
     pub(crate) supervisors: mpsc::Sender<(Arc<str>, protocol::Request)>,
@@ -115,6 +111,7 @@ pub(crate) struct Shared {
     pub(crate) snapshot_rate: Throttle,
     pub(crate) replay_rate: Throttle,
     pub(crate) silent: SilentPeers,
+    pub(crate) version_1_peers: Version1Peers,
     links: Mutex<HashMap<(Storage, bool), Link>>,
     /// The same moment on the monotonic clock and on the store's.
     opened: Instant,
@@ -164,6 +161,7 @@ impl Shared {
         let mut call = self.call(path, Call::Write(route, Write { id, retry, request, transfer }));
         // The primary and a replica may each take the time of a write.
         match timeout(self.options.write_timeout * 2, call.next()).await.map_err(|_| Error::Unconfirmed)?? {
+            Notice::Response(response) if response.is_lost() => Err(Error::Refused(Refusal::OutcomeUnknown)),
             Notice::Response(response) => Ok(response),
             Notice::Proceed | Notice::Export { .. } => Err(Error::Refused(Refusal::Interrupted)),
         }
@@ -203,9 +201,7 @@ impl Engine {
             + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let boot = options.boot.clone().or_else(|| std::fs::read_to_string(BOOT_ID).ok());
-        let boot = boot.unwrap_or_else(|| random().to_string());
-        let store = Store::open(directory, boot)
+        let store = Store::open(directory, options.boot.clone())
             .map(Arc::new)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
         let (Ports { service, snapshots, network, epochs, supervisors }, (_is_open, is_open)) =
@@ -232,12 +228,16 @@ impl Engine {
             exports: Semaphore::new(TRANSFERS_MAX),
             imports: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             silent: SilentPeers::default(),
+            version_1_peers: Version1Peers::default(),
             links: Mutex::default(),
             opened: Instant::now(),
             is_open,
         });
+        if let Some(note) = shared.store.damage_note() {
+            shared.findings.set_damaged("", &shared.name, &note);
+        }
         shared.spawn(run_batches);
-        shared.spawn(sweep(Arc::clone(&shared)));
+        shared.spawn(sweep::run(Arc::clone(&shared)));
         Ok(Self { shared, _is_open })
     }
 
@@ -379,15 +379,10 @@ impl Engine {
     /// Serves a stream that another engine has opened.
     pub fn accept(&self, stream: Box<dyn Stream>) {
         let shared = Arc::clone(&self.shared);
-        let served = async move {
-            let mut stream = BufStream::new(stream);
-            match timeout(HELLO_WITHIN, wire::read(&mut stream)).await?? {
-                Hello::Messages { from } => link::receive(&shared, from, stream).await,
-                Hello::Export { from, path, claim } => snapshot::serve(&shared, from, &path, claim, stream).await,
+        self.shared.spawn(async move {
+            if let Err(error) = handshake::accept(&shared, stream).await {
+                tracing::debug!(%error, "a stream of another node has failed");
             }
-        };
-        self.shared.spawn(async {
-            _ = served.await.inspect_err(|error| tracing::debug!(%error, "a stream of another node has failed"))
         });
     }
 
@@ -401,26 +396,5 @@ impl Engine {
     #[must_use]
     pub fn active(&self) -> usize {
         self.shared.repositories.active()
-    }
-}
-
-async fn sweep(shared: Arc<Shared>) {
-    let mut sweeper = Sweeper::default();
-    loop {
-        sleep(SWEEP_INTERVAL).await;
-        let (now, Options { log_age_max, log_bytes_max, .. }) = (shared.now(), shared.options.clone());
-        let mut own = std::mem::take(&mut sweeper);
-        let swept = shared.blocking(move |store| Ok((own.sweep(store, now, log_age_max, log_bytes_max)?, own))).await;
-        let failure = swept.as_ref().err().map(|error| format!("its log cannot be written: {error}"));
-        *shared.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
-        match swept {
-            Ok((trims, next)) => {
-                sweeper = next;
-                trims
-                    .into_iter()
-                    .for_each(|(path, trim)| shared.repositories.mailbox(&shared, &path).post(Event::Trim(trim)));
-            }
-            Err(error) => tracing::error!(%error, "the log cannot be shortened"),
-        }
     }
 }

@@ -25,6 +25,8 @@ const BLOCKED_MIN: Duration = Duration::from_secs(2);
 pub(crate) enum Kind {
     Blocked,
     Failing,
+    /// Sent as [`Condition::Failing`], which supervisors of every version know.
+    Damaged,
     Diverged,
     Importing,
     Lagging,
@@ -69,8 +71,14 @@ type Table = BTreeMap<String, BTreeMap<(Storage, Kind), Found>>;
 #[derive(Default)]
 pub(crate) struct Findings(Mutex<Table>);
 
-fn insert<'a>(table: &'a mut Table, path: &str, storage: Storage, mut condition: Condition) -> Option<&'a mut Found> {
-    let (kind, now) = (Kind::of(&condition), Instant::now());
+fn insert<'a>(
+    table: &'a mut Table,
+    path: &str,
+    storage: Storage,
+    kind: Kind,
+    mut condition: Condition,
+) -> Option<&'a mut Found> {
+    let now = Instant::now();
     if table.len() >= KEPT_MAX * if kind == Kind::Lagging { 1 } else { 2 } && !table.contains_key(path) {
         return None;
     }
@@ -90,12 +98,25 @@ impl Findings {
     }
 
     pub(crate) fn set(&self, path: &str, storage: &Storage, condition: Condition) {
-        insert(&mut self.table(), path, storage.clone(), condition);
+        insert(&mut self.table(), path, storage.clone(), Kind::of(&condition), condition);
+    }
+
+    /// The disk has returned something else than was written. That is still shown when the replicas have healed.
+    pub(crate) fn set_damaged(&self, path: &str, storage: &Storage, why: &str) {
+        insert(
+            &mut self.table(),
+            path,
+            storage.clone(),
+            Kind::Damaged,
+            Condition::Failing(format!("damage on disk: {why}")),
+        );
     }
 
     /// A repository serves no call. That is shown if it is said again after a while.
     pub(crate) fn block(&self, path: &str, storage: &Storage, repository: RepositoryId, why: &str) {
-        if let Some(found) = insert(&mut self.table(), path, storage.clone(), Condition::Blocked(why.to_owned())) {
+        if let Some(found) =
+            insert(&mut self.table(), path, storage.clone(), Kind::Blocked, Condition::Blocked(why.to_owned()))
+        {
             found.repository = Some(repository);
         }
     }
@@ -126,7 +147,9 @@ impl Findings {
             of_path.retain(|(storage, kind), _| *kind != Kind::Lagging || lags.iter().any(|(of, ..)| of == storage));
         }
         for (storage, index, lag) in lags {
-            insert(&mut table, path, storage, lag).into_iter().for_each(|found| found.index = Some(index));
+            insert(&mut table, path, storage, Kind::Lagging, lag)
+                .into_iter()
+                .for_each(|found| found.index = Some(index));
         }
     }
 

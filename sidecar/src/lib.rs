@@ -11,8 +11,9 @@
 //! | `repositories`, `mailbox` | which repositories have a task, what idle ones keep, and how events reach them |
 //! | `driver` | the task of one repository, which carries out the protocol's effects |
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
-//! | `log`, `store` | one repository's log; the logs and request tables of all on disk, and their expiry |
-//! | `link`, `wire`, `throttle` | streams between engines, their format and their rate |
+//! | `log`, `store`, `sweep` | one repository's log; the logs and request tables of all on disk, their recovery and expiry |
+//! | `link`, `handshake`, `wire`, `throttle` | streams between engines, their version, format and rate |
+//! | `checksum` | detects damage on disk and in transit |
 //! | `snapshot` | whole repositories: export, import, transfer and backups |
 //! | `findings` | lag, imports and divergence, for operators |
 //! | `doubts` | the replicas that wait for a check by their primary |
@@ -20,10 +21,12 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs, unreachable_pub, rustdoc::broken_intra_doc_links, clippy::unwrap_used, clippy::expect_used)]
 
+mod checksum;
 mod doubts;
 mod driver;
 mod engine;
 mod findings;
+mod handshake;
 mod link;
 mod log;
 mod mailbox;
@@ -36,6 +39,7 @@ mod repositories;
 mod service;
 mod snapshot;
 mod store;
+mod sweep;
 mod throttle;
 mod wire;
 

@@ -2,14 +2,15 @@
 
 use crate::{
     engine::Shared,
-    findings::Kind,
+    handshake::{self, CONNECT_WITHIN},
+    log::give_up,
     payload::Payload,
-    protocol::{Entry, Message, WINDOW},
-    store::payloads,
-    wire::{self, Hello, unless_stalled},
+    protocol::Entry,
+    store::{Unreadable, is_damage},
+    wire::{Framed, Hello, MessageHead, Versions},
 };
-use futures_util::future::{BoxFuture, OptionFuture};
-use quorate::rules::{backoff::Backoff, ids::Storage, sidecar::Condition};
+use futures_util::future::BoxFuture;
+use quorate::rules::{backoff::Backoff, ids::Storage};
 use std::{
     collections::BTreeMap,
     io,
@@ -17,14 +18,13 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream},
+    io::{AsyncRead, AsyncWrite},
     sync::mpsc,
     task::yield_now,
-    time::{Instant, timeout},
+    time::Instant,
 };
 
 const QUEUE_MAX: usize = 4_096;
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 /// After this time the keepalive has closed the streams to a silent node.
 const SILENT_FOR: Duration = Duration::from_secs(5);
@@ -40,27 +40,13 @@ pub trait Network: Send + Sync + 'static {
     fn connect(&self, to: &Storage) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 }
 
-pub(crate) type Buffered = BufStream<Box<dyn Stream>>;
-
 pub(crate) struct Outgoing {
-    pub(crate) path: Arc<str>,
-    pub(crate) message: Message<Vec<Entry<Payload>>>,
+    pub(crate) head: MessageHead,
+    pub(crate) entries: Vec<Entry<Payload>>,
+    /// The number of the log that has the entries.
+    pub(crate) log: u64,
     /// Whether the limit for replay applies.
     pub(crate) is_throttled: bool,
-}
-
-pub(crate) async fn open(shared: &Shared, to: &Storage, hello: &Hello) -> io::Result<Buffered> {
-    let connected = timeout(CONNECT_WITHIN, shared.network.connect(to)).await.map_err(io::Error::from).flatten();
-    match &connected {
-        Ok(_) => shared.findings.clear("", to, Kind::Failing),
-        Err(error) => {
-            shared.findings.set("", to, Condition::Failing(format!("{} cannot connect: {error}", shared.name)))
-        }
-    }
-    let mut stream = BufStream::new(connected?);
-    wire::write(&mut stream, hello).await?;
-    unless_stalled(stream.flush()).await?;
-    Ok(stream)
 }
 
 /// The nodes that supervisors have reported as silent, and since when.
@@ -102,10 +88,11 @@ impl Link {
 async fn run(shared: Arc<Shared>, peer: Storage, mut queue: mpsc::Receiver<Outgoing>) {
     let (mut backoff, mut retry_at) = (RECONNECT, Instant::now());
     while let Some(first) = queue.recv().await {
-        let path = Arc::clone(&first.path);
+        let path = Arc::clone(&first.head.path);
         if Instant::now() >= retry_at {
             let began = Instant::now();
-            if let Ok(stream) = open(&shared, &peer, &Hello::Messages { from: shared.name.clone() }).await {
+            let hello = Hello::Messages { from: shared.name.clone(), versions: Versions::OWN };
+            if let Ok(stream) = handshake::open(&shared, &peer, &hello).await {
                 let Err(error) = pump(&shared, stream, first, &mut queue).await else { return };
                 tracing::debug!(%error, node = peer.as_str(), "a stream to a replica has ended");
                 shared.repositories.disconnected(None, &peer);
@@ -121,25 +108,23 @@ async fn run(shared: Arc<Shared>, peer: Storage, mut queue: mpsc::Receiver<Outgo
 
 /// Messages that are queued meanwhile share a flush.
 async fn pump(
-    shared: &Shared,
-    mut stream: Buffered,
+    shared: &Arc<Shared>,
+    mut stream: Framed,
     mut next: Outgoing,
     queue: &mut mpsc::Receiver<Outgoing>,
 ) -> io::Result<()> {
     loop {
-        let Outgoing { path, message, is_throttled } = next;
-        let (mut entries, rate) = (Vec::new(), is_throttled.then_some(&shared.replay_rate));
-        let message = message.map(|of_message| {
-            entries = of_message;
-            entries.len() as u64
-        });
-        wire::write(&mut stream, &(&*path, message)).await?;
-        for mut entry in entries {
-            let frame = wire::encode(&entry)?;
-            OptionFuture::from(rate.map(|rate| rate.pass(frame.len()))).await;
-            wire::write_bytes(&mut stream, &frame).await?;
-            for payload in payloads(&mut entry) {
-                wire::write_body(&mut stream, payload, rate).await?;
+        let Outgoing { head, entries, log, is_throttled } = next;
+        stream.write_message_head(&head).await?;
+        for entry in entries {
+            let index = entry.position.index;
+            match stream.write_entry(entry, is_throttled.then_some(&shared.replay_rate)).await {
+                Err(error) if is_damage(&error) => {
+                    give_up(shared, &head.path, Unreadable { log, index, error });
+                    // The peer has a part of the body, which only the end of the stream takes back.
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
+                written => written?,
             }
         }
         if queue.is_empty() {
@@ -147,39 +132,25 @@ async fn pump(
             yield_now().await;
         }
         if queue.is_empty() {
-            unless_stalled(stream.flush()).await?;
+            stream.flush().await?;
         }
         next = tokio::select! {
             biased;
             next = queue.recv() => match next {
                 Some(next) => next,
-                None => return unless_stalled(stream.shutdown()).await,
+                None => return stream.shutdown().await,
             },
-            _ = stream.read_u8() => return Err(io::ErrorKind::ConnectionReset.into()),
+            _ = stream.has_ended() => return Err(io::ErrorKind::ConnectionReset.into()),
         };
     }
 }
 
 /// Passes the messages of a stream to their repositories, until it fails or ends.
-pub(crate) async fn receive(shared: &Arc<Shared>, from: Storage, mut stream: Buffered) -> io::Result<()> {
-    loop {
-        let (path, message): (String, Message<u64>) = match wire::read(&mut stream).await {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
-            frame => frame?,
-        };
-        let (mut count, mut entries) = (0, Vec::new());
-        let message = message.map(|of_message| count = of_message);
-        if count > WINDOW {
-            return Err(wire::invalid(format!("a message has {count} entries, and {WINDOW} are allowed")));
-        }
-        for _ in 0..count {
-            let mut entry = wire::read(&mut stream).await?;
-            for payload in payloads(&mut entry) {
-                wire::read_body(&mut stream, &shared.store.spool, payload).await?;
-            }
-            entries.push(entry);
-        }
+pub(crate) async fn receive(shared: &Arc<Shared>, from: Storage, mut stream: Framed) -> io::Result<()> {
+    while !stream.has_ended().await? {
+        let (MessageHead { path, message }, entries) = stream.read_message(&shared.store.spool).await?;
         shared.silent.all().remove(&from);
-        shared.repositories.mailbox(shared, &path).message(from.clone(), message.map(|()| entries));
+        shared.repositories.mailbox(shared, &path).message(from.clone(), message.map(|_| entries));
     }
+    Ok(())
 }

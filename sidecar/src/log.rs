@@ -2,16 +2,19 @@
 
 use crate::{
     engine::Shared,
+    mailbox::Event,
     payload::Payload,
-    protocol::{Entry, RequestId},
-    store::{Head, Store, payloads},
+    protocol::{Entry, RequestId, Stored},
+    store::{Head, Lease, Store, Trim, Unreadable, is_damage, payloads},
 };
+use futures_util::TryStreamExt as _;
 use std::{io, ops::Range, sync::Arc};
 
 pub(crate) struct Log {
     shared: Arc<Shared>,
     path: Arc<str>,
     pub(crate) head: Head,
+    lease: Option<Lease>,
     /// The entry that the current step has appended, unless it has files. Replicas get it next.
     appended: Option<Entry<Payload>>,
     /// Whether the current step has stored an intent that the protocol has not asked for yet.
@@ -20,7 +23,15 @@ pub(crate) struct Log {
 
 impl Log {
     pub(crate) fn new(shared: Arc<Shared>, path: Arc<str>) -> Self {
-        Self { shared, path, head: Head::default(), appended: None, is_intent_early: false }
+        Self { shared, path, head: Head::default(), lease: None, appended: None, is_intent_early: false }
+    }
+
+    /// Must precede all other accesses.
+    pub(crate) async fn load(&mut self) -> io::Result<Stored> {
+        self.lease = Some(self.shared.store.lease()?);
+        let stored;
+        (self.head, stored) = self.alone(|store, path, _| store.load(path)).await?;
+        Ok(stored)
     }
 
     /// For work that may sync, or take long.
@@ -54,7 +65,10 @@ impl Log {
         };
         let (row, has_stored_intent) = self.access(true, find).await?;
         self.is_intent_early |= has_stored_intent;
-        Ok(row)
+        match row {
+            Some(response) => intact_or_lost(&self.shared, &self.path, response).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     pub(crate) async fn set_intent(&mut self, has_intent: bool) -> io::Result<()> {
@@ -71,17 +85,40 @@ impl Log {
         self.access(is_small, move |store, path, head| store.append(path, head, now, entry)).await
     }
 
-    pub(crate) async fn entries(&mut self, indexes: Range<u64>) -> io::Result<Vec<Entry<Payload>>> {
-        match &self.appended {
+    /// `None`: one of them is unreadable, and is [given up](give_up).
+    pub(crate) async fn entries(&mut self, indexes: Range<u64>) -> io::Result<Option<Vec<Entry<Payload>>>> {
+        let entries = match &self.appended {
             _ if indexes.is_empty() => Ok(Vec::new()),
             Some(last) if indexes == (last.position.index..last.position.index + 1) => Ok(vec![last.clone()]),
-            _ => self.access(false, |store, _, head| store.entries(head.log, indexes)).await,
-        }
+            _ => self.access(false, |store, _, head| store.entries(head.log, indexes)).await?,
+        };
+        Ok(entries.map_err(|unreadable| give_up(&self.shared, &self.path, unreadable)).ok())
     }
 
     /// All effects of an input are carried out.
     pub(crate) async fn end_step(&mut self) -> io::Result<()> {
         self.appended = None;
         if self.is_intent_early { self.set_intent(false).await } else { Ok(()) }
+    }
+}
+
+/// Trims the log up to an unreadable entry, so that replicas which lack it import a snapshot.
+pub(crate) fn give_up(shared: &Arc<Shared>, path: &str, Unreadable { log, index, error }: Unreadable) {
+    tracing::error!(%error, path, index, "an entry of the log is unreadable");
+    let why = format!("entry {index} of its log is unreadable, so replicas that lack it import a snapshot: {error}");
+    shared.findings.set_damaged(path, &shared.name, &why);
+    shared.repositories.mailbox(shared, path).post(Event::Trim(Trim { log, expired: 0, excess: index }));
+}
+
+/// Verifies the body of a row of the request table.
+pub(crate) async fn intact_or_lost(shared: &Shared, path: &str, response: Payload) -> io::Result<Payload> {
+    match response.file_chunks().try_for_each(|_| std::future::ready(Ok(()))).await {
+        Err(error) if is_damage(&error) => {
+            tracing::error!(%error, path, "a response in the request table is unreadable");
+            let why = format!("a stored response is unreadable, so retries of its write end as unknown: {error}");
+            shared.findings.set_damaged(path, &shared.name, &why);
+            Ok(response.into_lost())
+        }
+        read => read.map(|()| response),
     }
 }

@@ -28,6 +28,8 @@ pub(crate) enum Event {
     Call(CallId, Call<Payload>, mpsc::UnboundedSender<Result<Notice, Error>>),
     Fetched(u64, Option<(SnapshotHeader, Fetched)>),
     Trim(Trim),
+    /// The task must end, so that the log can be replaced.
+    LogDamaged,
     /// The sender is told when the input's effects are on disk.
     Awaited(Input<Payload>, oneshot::Sender<()>),
     /// The sender is dropped when the replica is at rest.

@@ -28,7 +28,7 @@ pub struct Options {
     pub volatile_methods: BTreeSet<String>,
     /// Replaces the client's `authorization` on replicas, which may execute a write after its token has expired.
     pub replica_authorization: Option<HeaderValue>,
-    /// Replaces the id of the machine's boot, in simulations.
+    /// For simulations: the log's unsynced end counts as lost exactly if this changes. Nothing is kept outside of the directory.
     #[doc(hidden)]
     pub boot: Option<String>,
 }

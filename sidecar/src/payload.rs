@@ -1,5 +1,6 @@
 //! A complete request or response. A large body is a file, so that memory does not grow with the size of a write.
 
+use crate::store::{classify, damaged};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -23,19 +24,25 @@ const INLINE_MAX: usize = 64 * 1_024;
 /// The size of the pieces in which files are read.
 pub(crate) const CHUNK: usize = 256 * 1_024;
 
+/// The method of a response that stands for an unreadable one in the request table.
+const LOST: &str = "<lost>";
+
 /// The body of a request or response.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
 /// Has no `Debug`, because metadata holds credentials.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Payload {
-    /// Empty in a response.
+    /// Empty in a response, or [`LOST`].
     pub(crate) method: String,
     pub(crate) headers: Metadata,
     pub(crate) trailers: Option<Metadata>,
     pub(crate) length: u64,
     /// `None`: the body is in `file`, which is stored and sent beside the rest.
     pub(crate) inline: Option<Bytes>,
+    /// Of the body in `file`. Entries that were logged in format 1 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) checksum: Option<u64>,
     #[serde(skip)]
     pub(crate) file: Option<Arc<SpoolFile>>,
 }
@@ -84,9 +91,36 @@ impl Payload {
         self.length + (self.headers.size() + self.trailers.as_ref().map_or(0, Metadata::size)) as u64
     }
 
+    /// Keeps the place of an unreadable response, so that its write is not executed again. A peer of version 1 serves its status.
+    pub(crate) fn into_lost(self) -> Self {
+        let status = tonic::Status::unknown("the write was executed, and its response is lost");
+        Self { method: LOST.to_owned(), headers: status.into_http::<()>().headers().into(), ..Self::of(Bytes::new()) }
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.method == LOST
+    }
+
+    /// Reads a large body. A damaged one ends with an error instead of its last chunk.
+    pub(crate) fn file_chunks(&self) -> impl futures_util::Stream<Item = io::Result<Bytes>> + use<> {
+        let reader = self.needs_file().then(|| {
+            Box::new(BodyReader {
+                name: self.file.clone(),
+                file: None,
+                left: self.length,
+                hash: Xxh3::new(),
+                checksum: self.checksum,
+            })
+        });
+        stream::try_unfold(reader, |reader| async move {
+            let Some(mut reader) = reader.filter(|reader| reader.left > 0) else { return Ok(None) };
+            elsewhere(move || Ok(Some((reader.next_chunk()?, Some(reader))))).await?
+        })
+    }
+
     pub(crate) fn body(&self) -> Body {
         let inline = self.inline.clone().filter(|bytes| !bytes.is_empty()).map(Ok);
-        let file = stream::iter(self.file.clone()).flat_map(|file| file.chunks());
+        let file = self.file_chunks();
         let trailers = self.trailers.as_ref().map(|trailers| Ok(Frame::trailers(trailers.headers())));
         if inline.is_none() && self.file.is_none() && trailers.is_none() {
             // gRPC wants a response without messages and trailers to end with its headers.
@@ -97,23 +131,38 @@ impl Payload {
     }
 }
 
+struct BodyReader {
+    name: Option<Arc<SpoolFile>>,
+    file: Option<File>,
+    left: u64,
+    hash: Xxh3,
+    checksum: Option<u64>,
+}
+
+impl BodyReader {
+    fn next_chunk(&mut self) -> io::Result<Bytes> {
+        let file = match (&mut self.file, &self.name) {
+            (Some(file), _) => file,
+            (closed, Some(name)) => closed.insert(File::open(name.path()).map_err(classify)?),
+            (None, None) => return Err(damaged("a body is missing or incomplete")),
+        };
+        let mut chunk = vec![0; usize::try_from(self.left).unwrap_or(usize::MAX).min(CHUNK)];
+        file.read_exact(&mut chunk).map_err(|error| damaged(format!("a body cannot be read: {error}")))?;
+        self.left -= chunk.len() as u64;
+        self.hash.update(&chunk);
+        if self.left == 0 && self.checksum.is_some_and(|checksum| checksum != self.hash.digest()) {
+            return Err(damaged("the checksum of a body does not match"));
+        }
+        Ok(chunk.into())
+    }
+}
+
 /// A name in the spool directory, which is removed with this value. The log keeps a body by a hard link.
 pub(crate) struct SpoolFile(PathBuf);
 
 impl SpoolFile {
     pub(crate) fn path(&self) -> &Path {
         &self.0
-    }
-
-    pub(crate) fn chunks(self: Arc<Self>) -> impl futures_util::Stream<Item = io::Result<Bytes>> {
-        stream::try_unfold((self, None), async |(name, file): (_, Option<File>)| {
-            let read = move || {
-                let (file, mut chunk) = (file.map_or_else(|| File::open(name.path()), Ok)?, Vec::with_capacity(CHUNK));
-                let length = (&file).take(CHUNK as u64).read_to_end(&mut chunk)?;
-                Ok((length > 0).then(|| (chunk.into(), (name, Some(file)))))
-            };
-            elsewhere(read).await?
-        })
     }
 }
 
@@ -183,6 +232,7 @@ impl Spool {
             None => payload.inline = Some(buffer.into()),
             Some(file) => {
                 file.write(buffer.into()).await.map_err(Incomplete::Disk)?;
+                payload.checksum = Some(digest.digest());
                 payload.file = Some(file.finish().await.map_err(Incomplete::Disk)?);
             }
         }

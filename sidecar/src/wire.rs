@@ -1,15 +1,26 @@
-//! The format of streams between engines: frames of CBOR, each after its length. A large body follows the frame that names it.
+//! The format of streams between engines: frames, most of them CBOR. A large body follows the frame that names it.
+//!
+//! | version | a frame | a large body | [`MessageHead`], [`SnapshotHead`] |
+//! |---|---|---|---|
+//! | 1 | length, bytes | its bytes | `(path, message)`; `header` alone |
+//! | 2 | length, its complement, bytes, checksum | frames | all fields by name |
+//!
+//! The checksum covers the frame's number, so that no frame is lost or repeated unnoticed. [`handshake`](crate::handshake) chooses the version.
 
 use crate::{
-    payload::{self, Payload, Spool},
-    protocol::Claim,
+    checksum,
+    link::Stream,
+    payload::{CHUNK, Payload, Spool},
+    protocol::{Claim, Entry, Message, RequestId, SnapshotHeader, WINDOW},
+    store::payloads,
     throttle::Throttle,
 };
 use futures_util::{TryStreamExt as _, future::OptionFuture};
 use quorate::rules::ids::Storage;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::{io, pin::pin, time::Duration};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use std::{fmt, io, pin::pin, time::Duration};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufStream};
+use xxhash_rust::xxh3::Xxh3;
 
 /// Far above an entry with two inline bodies and a megabyte of metadata each.
 const FRAME_MAX: u32 = 16 << 20;
@@ -20,13 +31,67 @@ pub(crate) async fn unless_stalled<T>(step: impl Future<Output = io::Result<T>>)
     tokio::time::timeout(STALLED_AFTER, step).await?
 }
 
-/// The first frame of a stream, from the engine that has opened it.
+/// The versions that an engine speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Versions {
+    pub(crate) min: u32,
+    pub(crate) max: u32,
+}
+
+impl Versions {
+    pub(crate) const OWN: Self = Self { min: 1, max: 2 };
+
+    pub(crate) fn highest_common(self, other: Self) -> Option<u32> {
+        Some(self.max.min(other.max)).filter(|version| *version >= self.min.max(other.min))
+    }
+}
+
+/// Version 1 announces no range.
+impl Default for Versions {
+    fn default() -> Self {
+        Self { min: 1, max: 1 }
+    }
+}
+
+impl fmt::Display for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} to {}", self.min, self.max)
+    }
+}
+
+/// How the engine that has opened a stream begins it.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Hello {
-    /// Messages follow, each with its path and the number of its entries. Nothing is sent back.
-    Messages { from: Storage },
+    /// The response is the peer's [`Versions`]. One of the other variants follows, in the highest common version.
+    Offer { from: Storage, versions: Versions },
+    /// Messages follow. Nothing is sent back.
+    Messages {
+        from: Storage,
+        #[serde(default)]
+        versions: Versions,
+    },
     /// The response is a snapshot.
-    Export { from: Storage, path: String, claim: Claim },
+    Export {
+        from: Storage,
+        path: String,
+        claim: Claim,
+        #[serde(default)]
+        versions: Versions,
+    },
+}
+
+/// Precedes the entries of a message. A new field needs `#[serde(default)]`; peers of version 1 neither get nor send it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MessageHead {
+    pub(crate) path: std::sync::Arc<str>,
+    /// With the number of its entries.
+    pub(crate) message: Message<u64>,
+}
+
+/// Begins a snapshot. It takes new fields as [`MessageHead`] does.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SnapshotHead {
+    pub(crate) header: SnapshotHeader,
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -35,68 +100,182 @@ pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Ignores what follows the value.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    ciborium::from_reader(bytes).map_err(invalid)
+    // The decoder's own message can quote the input, which holds credentials.
+    ciborium::from_reader(bytes)
+        .map_err(|_| invalid(format!("{} bytes cannot be decoded as {}", bytes.len(), std::any::type_name::<T>())))
 }
 
 pub(crate) fn invalid(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 
-pub(crate) async fn write_bytes(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-    unless_stalled(to.write_u32(u32::try_from(bytes.len()).map_err(invalid)?)).await?;
-    unless_stalled(to.write_all(bytes)).await
+/// A stream to another engine.
+pub(crate) struct Framed {
+    stream: BufStream<Box<dyn Stream>>,
+    pub(crate) version: u32,
+    /// The numbers of frames with a checksum so far.
+    sent: u64,
+    received: u64,
 }
 
-pub(crate) async fn read_bytes(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let length = from.read_u32().await?;
-    if length > FRAME_MAX {
-        return Err(invalid(format!("a frame has {length} bytes, and {FRAME_MAX} are allowed")));
+impl Framed {
+    /// Every stream begins in version 1.
+    pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
+        Self { stream: BufStream::new(stream), version: 1, sent: 0, received: 0 }
     }
-    let mut bytes = vec![0; length as usize];
-    unless_stalled(from.read_exact(&mut bytes)).await?;
-    Ok(bytes)
-}
 
-pub(crate) async fn write(to: &mut (impl AsyncWrite + Unpin), value: &impl Serialize) -> io::Result<()> {
-    write_bytes(to, &encode(value)?).await
-}
-
-pub(crate) async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    decode(&read_bytes(from).await?)
-}
-
-pub(crate) async fn write_body(
-    to: &mut (impl AsyncWrite + Unpin),
-    payload: &Payload,
-    rate: Option<&Throttle>,
-) -> io::Result<()> {
-    let Some(file) = payload.file.clone() else { return Ok(()) };
-    let (mut chunks, mut length) = (pin!(file.chunks()), 0);
-    while let Some(chunk) = chunks.try_next().await? {
-        length += chunk.len() as u64;
-        OptionFuture::from(rate.map(|rate| rate.pass(chunk.len()))).await;
-        unless_stalled(to.write_all(&chunk)).await?;
+    pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        unless_stalled(self.stream.flush()).await
     }
-    if length != payload.length {
-        return Err(invalid(format!("a body in the log has {length} bytes instead of {}", payload.length)));
-    }
-    Ok(())
-}
 
-pub(crate) async fn read_body(
-    from: &mut (impl AsyncRead + Unpin),
-    spool: &Spool,
-    payload: &mut Payload,
-) -> io::Result<()> {
-    if payload.needs_file() {
-        let (file, mut left) = (spool.create().await?, payload.length);
+    pub(crate) async fn shutdown(&mut self) -> io::Result<()> {
+        unless_stalled(self.stream.shutdown()).await
+    }
+
+    /// Waits for a byte or for the end. Cancel safe.
+    pub(crate) async fn has_ended(&mut self) -> io::Result<bool> {
+        Ok(self.stream.fill_buf().await?.is_empty())
+    }
+
+    pub(crate) async fn write_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(bytes.len()).map_err(invalid)?;
+        unless_stalled(async {
+            self.stream.write_u32(length).await?;
+            if self.version == 1 {
+                return self.stream.write_all(bytes).await;
+            }
+            self.sent += 1;
+            self.stream.write_u32(!length).await?;
+            self.stream.write_all(bytes).await?;
+            self.stream.write_u64(checksum::of(bytes, self.sent)).await
+        })
+        .await
+    }
+
+    pub(crate) async fn read_bytes(&mut self) -> io::Result<Vec<u8>> {
+        let length = self.stream.read_u32().await?;
+        unless_stalled(async {
+            // Checked first, or the reader would wait for bytes that never come.
+            if self.version > 1 && self.stream.read_u32().await? != !length {
+                return Err(invalid("the length of a frame is damaged"));
+            }
+            if length > FRAME_MAX {
+                return Err(invalid(format!("a frame has {length} bytes, and {FRAME_MAX} are allowed")));
+            }
+            let mut bytes = vec![0; length as usize];
+            self.stream.read_exact(&mut bytes).await?;
+            if self.version > 1 {
+                self.received += 1;
+                if self.stream.read_u64().await? != checksum::of(&bytes, self.received) {
+                    return Err(invalid("the checksum of a frame does not match"));
+                }
+            }
+            Ok(bytes)
+        })
+        .await
+    }
+
+    pub(crate) async fn write(&mut self, value: &impl Serialize) -> io::Result<()> {
+        self.write_bytes(&encode(value)?).await
+    }
+
+    pub(crate) async fn read<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        decode(&self.read_bytes().await?)
+    }
+
+    pub(crate) async fn write_message_head(&mut self, head: &MessageHead) -> io::Result<()> {
+        if self.version == 1 { self.write(&(&head.path, &head.message)).await } else { self.write(head).await }
+    }
+
+    pub(crate) async fn write_entry(&mut self, mut entry: Entry<Payload>, rate: Option<&Throttle>) -> io::Result<()> {
+        let frame = encode(&entry)?;
+        OptionFuture::from(rate.map(|rate| rate.pass(frame.len()))).await;
+        self.write_bytes(&frame).await?;
+        for payload in payloads(&mut entry) {
+            self.write_body(payload, rate).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn read_message(&mut self, spool: &Spool) -> io::Result<(MessageHead, Vec<Entry<Payload>>)> {
+        let head = match self.version {
+            1 => self.read().await.map(|(path, message)| MessageHead { path, message })?,
+            _ => self.read().await?,
+        };
+        let mut count = 0;
+        head.message.clone().map(|of_message| count = of_message);
+        if count > WINDOW {
+            return Err(invalid(format!("a message has {count} entries, and {WINDOW} are allowed")));
+        }
+
+        let mut entries = Vec::new();
+        for _ in 0..count {
+            let mut entry = self.read().await?;
+            for payload in payloads(&mut entry) {
+                self.read_body(spool, payload).await?;
+            }
+            entries.push(entry);
+        }
+        Ok((head, entries))
+    }
+
+    pub(crate) async fn write_snapshot_head(&mut self, head: &SnapshotHead) -> io::Result<()> {
+        if self.version == 1 { self.write(&head.header).await } else { self.write(head).await }
+    }
+
+    pub(crate) async fn read_snapshot_head(&mut self) -> io::Result<SnapshotHead> {
+        if self.version == 1 { self.read().await.map(|header| SnapshotHead { header }) } else { self.read().await }
+    }
+
+    /// The next row of a snapshot's request table. `None` ends the table.
+    pub(crate) async fn read_row(&mut self, spool: &Spool) -> io::Result<Option<(RequestId, Payload)>> {
+        let mut row: Option<(RequestId, Payload)> = unless_stalled(self.read()).await?;
+        if let Some((_, response)) = &mut row {
+            self.read_body(spool, response).await?;
+        }
+        Ok(row)
+    }
+
+    /// A damaged body is never sent to its end, so not even a peer of version 1 takes it.
+    pub(crate) async fn write_body(&mut self, payload: &Payload, rate: Option<&Throttle>) -> io::Result<()> {
+        let mut chunks = pin!(payload.file_chunks());
+        while let Some(chunk) = chunks.try_next().await? {
+            OptionFuture::from(rate.map(|rate| rate.pass(chunk.len()))).await;
+            match self.version {
+                1 => unless_stalled(self.stream.write_all(&chunk)).await?,
+                _ => self.write_bytes(&chunk).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_body(&mut self, spool: &Spool, payload: &mut Payload) -> io::Result<()> {
+        let wrong_length = || invalid("a body has another length than its frame says");
+        if let Some(inline) = &payload.inline {
+            return if inline.len() as u64 == payload.length { Ok(()) } else { Err(wrong_length()) };
+        }
+
+        let file = spool.create().await?;
+        let mut left = payload.length;
+        let mut hash = Box::new(Xxh3::new());
         while left > 0 {
-            let mut chunk = vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(payload::CHUNK)];
-            left -= unless_stalled(from.read_exact(&mut chunk)).await? as u64;
+            let chunk = if self.version == 1 {
+                let mut chunk = vec![0; usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK)];
+                unless_stalled(self.stream.read_exact(&mut chunk)).await?;
+                chunk
+            } else {
+                unless_stalled(self.read_bytes()).await?
+            };
+            left = left.checked_sub(chunk.len() as u64).filter(|_| !chunk.is_empty()).ok_or_else(wrong_length)?;
+            hash.update(&chunk);
             file.write(chunk.into()).await?;
         }
+        if *payload.checksum.get_or_insert(hash.digest()) != hash.digest() {
+            return Err(invalid("the checksum of a body does not match"));
+        }
         payload.file = Some(file.finish().await?);
+        Ok(())
     }
-    Ok(())
 }

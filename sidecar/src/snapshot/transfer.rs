@@ -5,17 +5,17 @@
 use crate::{
     engine::Shared,
     findings::Kind,
-    link::{self, Buffered},
+    handshake,
+    log::intact_or_lost,
     mailbox::Notice,
-    payload::{CHUNK, Payload},
-    protocol::{Call, Claim, RequestId, SnapshotHeader},
-    wire::{self, Hello, unless_stalled},
+    payload::CHUNK,
+    protocol::{Call, Claim, SnapshotHeader},
+    wire::{Framed, Hello, SnapshotHead, Versions, unless_stalled},
 };
 use futures_util::{TryStreamExt as _, stream};
 use quorate::rules::{ids::Storage, sidecar::Condition};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
-    io::AsyncWriteExt as _,
     sync::OwnedSemaphorePermit,
     time::{Instant, timeout},
 };
@@ -33,7 +33,7 @@ pub(crate) async fn serve(
     from: Storage,
     path: &str,
     claim: Claim,
-    mut stream: Buffered,
+    mut stream: Framed,
 ) -> io::Result<()> {
     let _turn = timeout(shared.options.write_timeout, shared.exports.acquire()).await?;
     let mut call = shared.repositories.mailbox(shared, path).call(Call::Export(claim, from));
@@ -48,8 +48,8 @@ pub(crate) async fn serve(
     let mut data = shared.snapshots.export(path).inspect_err(failed);
     let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await.map_err(io::Error::from).inspect_err(failed)??;
     drop(pause);
-    wire::write(&mut stream, &header).await?;
-    unless_stalled(stream.flush()).await?;
+    stream.write_snapshot_head(&SnapshotHead { header }).await?;
+    stream.flush().await?;
     loop {
         let rows;
         (rows, responses) = shared
@@ -58,28 +58,29 @@ pub(crate) async fn serve(
         if rows.is_empty() {
             break;
         }
-        for row in &rows {
-            wire::write(&mut stream, &Some(row)).await?;
-            wire::write_body(&mut stream, &row.1, Some(&shared.snapshot_rate)).await?;
+        for (id, response) in rows {
+            let response = intact_or_lost(shared, path, response).await?;
+            stream.write(&Some((id, &response))).await?;
+            stream.write_body(&response, Some(&shared.snapshot_rate)).await?;
         }
     }
-    wire::write(&mut stream, &None::<()>).await?;
+    stream.write(&None::<()>).await?;
     while let Some(data_chunk) = next {
         for chunk in data_chunk.chunks(CHUNK) {
             shared.snapshot_rate.pass(chunk.len()).await;
-            wire::write_bytes(&mut stream, chunk).await?;
+            stream.write_bytes(chunk).await?;
         }
-        unless_stalled(stream.flush()).await?;
+        stream.flush().await?;
         next = unless_stalled(data.try_next()).await?;
     }
     shared.findings.clear(path, &shared.name, Kind::Failing);
-    wire::write_bytes(&mut stream, &[]).await?;
-    unless_stalled(stream.shutdown()).await
+    stream.write_bytes(&[]).await?;
+    stream.shutdown().await
 }
 
 /// A snapshot whose header has arrived.
 pub(crate) struct Fetched {
-    stream: Buffered,
+    stream: Framed,
     _turn: OwnedSemaphorePermit,
 }
 
@@ -87,9 +88,10 @@ pub(crate) struct Fetched {
 pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Result<(SnapshotHeader, Fetched)> {
     let _turn = Arc::clone(&shared.imports).acquire_owned().await.map_err(io::Error::other)?;
     let primary = claim.primary.clone().ok_or(io::ErrorKind::NotFound)?;
-    let hello = Hello::Export { from: shared.name.clone(), path: path.to_owned(), claim };
-    let mut stream = link::open(shared, &primary, &hello).await?;
-    let header = timeout(shared.options.write_timeout + FIRST_BYTE_WITHIN, wire::read(&mut stream)).await??;
+    let hello = Hello::Export { from: shared.name.clone(), path: path.to_owned(), claim, versions: Versions::OWN };
+    let mut stream = handshake::open(shared, &primary, &hello).await?;
+    let SnapshotHead { header } =
+        timeout(shared.options.write_timeout + FIRST_BYTE_WITHIN, stream.read_snapshot_head()).await??;
     Ok((header, Fetched { stream, _turn }))
 }
 
@@ -97,9 +99,7 @@ pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Resu
 pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, fetched: Fetched) -> io::Result<()> {
     let (Fetched { mut stream, _turn }, began, limit) = (fetched, Instant::now(), shared.options.import_timeout);
     tracing::info!(path, "an import begins");
-    while let Some((id, mut response)) = unless_stalled(wire::read::<Option<(RequestId, Payload)>>(&mut stream)).await?
-    {
-        wire::read_body(&mut stream, &shared.store.spool, &mut response).await?;
+    while let Some((id, response)) = stream.read_row(&shared.store.spool).await? {
         let now = shared.now();
         shared.blocking(move |store| store.add_response(log, now, id, &response)).await?;
     }
@@ -107,7 +107,7 @@ pub(crate) async fn import(shared: &Arc<Shared>, path: &str, log: u64, fetched: 
         if began.elapsed() > limit {
             return Err(io::Error::new(io::ErrorKind::TimedOut, format!("it takes longer than {limit:?}")));
         }
-        let chunk = unless_stalled(wire::read_bytes(&mut stream)).await?;
+        let chunk = unless_stalled(stream.read_bytes()).await?;
         Ok((!chunk.is_empty()).then(|| (chunk.into(), stream)))
     });
     let (of, name, mut bytes) = (Arc::clone(shared), path.to_owned(), 0);

@@ -1,15 +1,18 @@
 //! Keeps the store within its bounds. One sweep over the oldest records serves all repositories, so none needs a timer.
 
-use super::{Head, Store, age_key, entry_key, failed, key, millis, size};
-use crate::{
-    payload::Payload,
-    protocol::{Entry, Position, REQUEST_TTL},
-    wire::decode,
+use super::{
+    Head, Store, StoredEntry, age_key,
+    damage::if_found,
+    entry_key, key, millis,
+    records::{Batch, Records, decode_value},
+    size,
 };
+use crate::protocol::{Position, REQUEST_TTL};
 use quorate::rules::time::Timestamp;
 use std::{
     collections::BTreeMap,
     fs, io,
+    path::Path,
     sync::{PoisonError, atomic::Ordering},
     time::Duration,
 };
@@ -39,7 +42,7 @@ fn number(key: &[u8], at: usize) -> u64 {
 }
 
 impl Sweeper {
-    /// Deletes expired responses and the entries of replaced logs. Returns what the other logs should give up.
+    /// Syncs the log, and deletes expired responses and the entries of replaced logs. Returns what the other logs should give up.
     pub(crate) fn sweep(
         &mut self,
         store: &Store,
@@ -47,19 +50,26 @@ impl Sweeper {
         age_max: Duration,
         bytes_max: u64,
     ) -> io::Result<BTreeMap<String, Trim>> {
-        store.put(b"clock".into(), &now.0)?;
+        let records = store.records()?;
+        records.put(b"clock".into(), &now.0)?;
+        records.checkpoint()?;
+        store.quarantine.expire(age_max)?;
+
         let before = |age| millis(Timestamp(now.0.saturating_sub(age)));
         let range =
             |tag, from: u64, until: u64| key(tag, &[&from.min(until).to_be_bytes()])..key(tag, &[&until.to_be_bytes()]);
-        for row in store.keys.range(range(b'x', self.responses_from, before(REQUEST_TTL))).take(SWEPT_MAX) {
-            let listed = row.key().map_err(failed)?;
+        for row in records.range(range(b'x', self.responses_from, before(REQUEST_TTL))).take(SWEPT_MAX) {
+            let (listed, _) = row?;
             self.responses_from = number(&listed, 1);
-            store.delete(&key(b'r', &[&listed[9..]]), &listed)?;
+            let record = key(b'r', &[&listed[9..]]);
+            // The commit reads the row for the tally, and must not wait for the disk while it blocks others.
+            records.contains(&record)?;
+            store.delete(&record, &listed)?;
         }
         let mut trims = BTreeMap::<String, Trim>::new();
-        let mut excess = store.bytes.load(Ordering::Relaxed).saturating_sub(bytes_max);
-        for (at, row) in store.keys.range(range(b'a', self.entries_from, u64::MAX)).take(SWEPT_MAX).enumerate() {
-            let (listed, value) = row.into_inner().map_err(failed)?;
+        let mut excess = records.bytes.load(Ordering::Relaxed).saturating_sub(bytes_max);
+        for (at, row) in records.range(range(b'a', self.entries_from, u64::MAX)).take(SWEPT_MAX).enumerate() {
+            let (listed, value) = row?;
             let (logged, log, index) = (number(&listed, 1), number(&listed, 9), number(&listed, 17));
             if at == 0 {
                 // An entry that is being committed may be a little older.
@@ -68,9 +78,8 @@ impl Sweeper {
             if excess == 0 && logged >= before(age_max) {
                 break;
             }
-            let (path, size): (String, u64) = decode(&value)?;
-            if trims.get(&path).is_none_or(|trim| trim.log != log) && store.head(&path)?.log != log {
-                // Its repository may have trimmed it before the log was replaced.
+            let (path, size): (String, u64) = records.noting(decode_value(&listed, &value))?;
+            if trims.get(&path).is_none_or(|trim| trim.log != log) && store.head(&path)?.has_dropped(log, index) {
                 store.delete_entry(&entry_key(log, index), &listed, size)?;
             } else {
                 let trim = trims.entry(path).or_default();
@@ -82,37 +91,46 @@ impl Sweeper {
     }
 }
 
+impl Head {
+    /// Whether an entry belongs to a replaced log, or was trimmed. An unreadable one stays in the list by age then.
+    fn has_dropped(&self, log: u64, index: u64) -> bool {
+        self.log != log || self.history.as_ref().is_some_and(|history| index <= history.start().index)
+    }
+}
+
 impl Store {
     fn delete(&self, record: &[u8], listed: &[u8]) -> io::Result<()> {
-        let mut batch = self.database.batch();
-        batch.remove(&self.keys, record);
-        batch.remove(&self.keys, listed);
-        batch.commit().map_err(failed)?;
+        let mut batch = Batch::default();
+        batch.remove(record.to_vec());
+        batch.remove(listed.to_vec());
+        self.records()?.commit(batch)?;
         self.delete_bodies(&[record.to_vec()])
     }
 
     /// For an entry of a replaced log, which the sweep and a removal may find at the same time.
     fn delete_entry(&self, record: &[u8], listed: &[u8], size: u64) -> io::Result<()> {
         let _alone = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.keys.contains_key(listed).map_err(failed)? {
+        if self.records()?.contains(listed)? {
             self.delete(record, listed)?;
-            self.uncount(size);
+            self.records()?.bytes.fetch_sub(size, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Deletes all entries and responses of a repository's earlier logs.
+    /// Deletes all entries and responses of a repository's earlier logs, and a damaged log, which may have some.
     pub(crate) fn purge(&self, path: &str, head: &mut Head) -> io::Result<()> {
+        let records = self.records()?;
+        self.quarantine.erase_log()?;
         for log in std::mem::take(&mut head.replaced) {
-            for row in self.keys.prefix(key(b'e', &[&log.to_be_bytes()])) {
-                let (record, value) = row.into_inner().map_err(failed)?;
-                let (logged, _, entry): (u64, u64, Entry<Payload>) = decode(&value)?;
+            for row in records.prefix(&key(b'e', &[&log.to_be_bytes()])) {
+                let (record, value) = row?;
+                let (logged, _, entry): StoredEntry = records.noting(decode_value(&record, &value))?;
                 self.delete_entry(&record, &age_key(b'a', logged, &record), size(&entry))?;
             }
             self.discard_responses(log)?;
         }
-        self.commit(self.database.batch(), path, head)?;
-        self.sync()
+        self.commit(Batch::default(), path, head)?;
+        self.records()?.sync()
     }
 
     /// A record that returns after a reboot must find its file, so its deletion is synced first.
@@ -120,37 +138,36 @@ impl Store {
         let files = records.iter().flat_map(|record| [0, 1].map(|number| self.body_file(record, number)));
         let files: Vec<_> = files.filter(|file| file.exists()).collect();
         if !files.is_empty() {
-            self.sync()?;
+            self.records()?.sync()?;
         }
-        files.iter().try_for_each(fs::remove_file)
+        files.iter().try_for_each(|file| if_found(fs::remove_file(file)).map(drop))
     }
 
     /// Deletes the request table of a snapshot that was not imported.
     pub(crate) fn discard_responses(&self, log: u64) -> io::Result<()> {
-        for row in self.keys.prefix(key(b'r', &[&log.to_be_bytes()])) {
-            let record = row.key().map_err(failed)?;
-            self.keys.remove(record.clone()).map_err(failed)?;
+        let records = self.records()?;
+        for row in records.prefix(&key(b'r', &[&log.to_be_bytes()])) {
+            let (record, _) = row?;
+            let mut batch = Batch::default();
+            batch.remove(record.to_vec());
+            records.commit(batch)?;
             self.delete_bodies(&[record.to_vec()])?;
         }
         Ok(())
     }
 
-    fn uncount(&self, size: u64) {
-        self.bytes.fetch_sub(size, Ordering::Relaxed);
-    }
-
     /// Deletes the entries up to this position.
     pub(crate) fn trim(&self, path: &str, head: &mut Head, start: Position) -> io::Result<()> {
         while let Some(history) = head.history.as_mut().filter(|history| history.start().index < start.index) {
-            let (first, mut batch) = (history.start().index + 1, self.database.batch());
+            let (first, mut batch) = (history.start().index + 1, Batch::default());
             let last = start.index.min(first + BATCH);
             let records: Vec<_> = (first..=last).map(|index| entry_key(head.log, index)).collect();
             for record in &records {
-                if let Some((logged, _, entry)) = self.get::<(u64, u64, Entry<Payload>)>(record)? {
-                    batch.remove(&self.keys, age_key(b'a', logged, record));
-                    batch.remove(&self.keys, &record[..]);
-                    self.uncount(size(&entry));
+                if let Some((logged, _, entry)) = self.entry_if_readable(record)? {
+                    batch.remove(age_key(b'a', logged, record));
+                    self.records()?.bytes.fetch_sub(size(&entry), Ordering::Relaxed);
                 }
+                batch.remove(record.clone());
             }
             history.trim(last);
             self.commit(batch, path, head)?;
@@ -158,24 +175,25 @@ impl Store {
         }
         Ok(())
     }
+}
 
-    /// Counts the entries, and removes the files that a crash has left without a record.
-    pub(super) fn take_stock(&self) -> io::Result<()> {
-        for row in self.keys.prefix(b"a") {
-            let (_, size): (String, u64) = decode(&row.value().map_err(failed)?)?;
-            self.bytes.fetch_add(size, Ordering::Relaxed);
-        }
-        for file in fs::read_dir(&self.bodies)? {
-            let file = file?.path();
-            let name = file.file_stem().unwrap_or_default().to_string_lossy();
-            let byte = |at| u8::from_str_radix(name.get(at..at + 2)?, 16).ok();
-            let record: Option<Vec<u8>> = (0..name.len()).step_by(2).map(byte).collect();
-            if let Some(record) = record
-                && !self.keys.contains_key(record).map_err(failed)?
-            {
-                fs::remove_file(&file)?;
-            }
-        }
-        Ok(())
+/// Returns the size of all entries, and removes the files that have no record, as after a crash.
+pub(super) fn take_stock(records: &Records, bodies: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    for row in records.prefix(b"a") {
+        let (listed, value) = row?;
+        bytes += decode_value::<(String, u64)>(&listed, &value)?.1;
     }
+    for file in fs::read_dir(bodies)? {
+        let file = file?.path();
+        let name = file.file_stem().unwrap_or_default().to_string_lossy();
+        let byte = |at| u8::from_str_radix(name.get(at..at + 2)?, 16).ok();
+        let record: Option<Vec<u8>> = (0..name.len()).step_by(2).map(byte).collect();
+        if let Some(record) = record
+            && !records.contains(&record)?
+        {
+            fs::remove_file(&file)?;
+        }
+    }
+    Ok(bytes)
 }

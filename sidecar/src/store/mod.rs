@@ -3,58 +3,64 @@
 //! | key | value |
 //! |---|---|
 //! | `clock`, `format` | the time of the last sweep; the version of this table |
-//! | `d` path | [`Durable`], with the boot in which it was stored |
+//! | `d` path | [`Durable`], with the continuity of the run that stored it |
+//! | `start`, `tally` | the last [run](recovery::Run); the [tally](records::Tally) of all commits |
 //! | `h` path | [`Head`] |
 //! | `e` log, index | an entry, with the time at which it was logged and the size of all entries before it |
 //! | `r` log, request id | a response |
 //! | `a` time, log, index | an entry's path and size: all entries by age |
 //! | `x` time, log, request id | nothing: all responses by age |
 //!
-//! Numbers in keys are big-endian, values are CBOR. A large body is a file in `bodies`, named after its key. Each log has a random number,
+//! Numbers in keys are big-endian, values are CBOR with a checksum. A large body is a file in `bodies`, named after its key. Each log has a random number,
 //! so replacing a log is one write; the rest of the old one expires like everything else.
 //!
 //! Times are on a clock that runs only while the store is open. A step of the wall clock would let responses expire before their retries.
 
 mod batches;
+mod damage;
+mod end;
 mod expiry;
+mod fjall_files;
+mod records;
+mod recovery;
+mod witness;
 
+#[cfg(test)]
+mod recovery_tests;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use batches::Batches;
+pub(crate) use damage::{classify, damaged, is_damage};
 pub(crate) use expiry::{Sweeper, Trim};
 
 use crate::{
     payload::{Payload, Spool},
     protocol::{Durable, Entry, History, Position, RequestId, Stored},
     service::VERIFY,
-    wire::{decode, encode},
 };
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
+use damage::Quarantine;
 use quorate::rules::time::Timestamp;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use records::{Batch, decode_value};
+use recovery::{Directory, OpenLog};
+use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
     ops::Range,
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
-/// The version of the table above.
-const FORMAT: u32 = 1;
+/// The version of the table above. Format 1 had no checksums, `start` or `tally`.
+const FORMAT: u32 = 2;
 /// Where the clock starts.
 const FIRST_TIME: Duration = Duration::from_secs(86_400);
 /// Far above the paths of repositories, and below what the store allows for a key.
 const PATH_MAX: usize = 8_192;
-const CACHE_BYTES: u64 = 8 << 20;
-const MEMTABLE_BYTES: u64 = 8 << 20;
-/// The least that the store allows.
-const JOURNAL_BYTES: u64 = 64 << 20;
 /// What an entry costs on disk beside its request and response, roughly.
 const ENTRY_OVERHEAD: u64 = 512;
 
@@ -86,17 +92,30 @@ impl Head {
     }
 }
 
+/// An entry with the time at which it was logged, and the size of all entries before it.
+type StoredEntry = (u64, u64, Entry<Payload>);
+
+/// An entry that is missing or damaged, or whose body is.
+#[derive(Debug)]
+pub(crate) struct Unreadable {
+    pub(crate) log: u64,
+    pub(crate) index: u64,
+    pub(crate) error: io::Error,
+}
+
+/// Keeps a damaged log from being replaced, so that its holder never writes to the next log what it has read from this one.
+pub(crate) struct Lease {
+    _log: Arc<OpenLog>,
+}
+
 pub(crate) struct Store {
-    database: Database,
-    keys: Keyspace,
+    /// While a damaged log is replaced: what was wrong with it.
+    log: Mutex<Result<Arc<OpenLog>, String>>,
+    has_lost_log: AtomicBool,
+    directory: Directory,
+    quarantine: Quarantine,
     bodies: PathBuf,
     pub(crate) spool: Spool,
-    boot: String,
-    /// The size of all entries.
-    bytes: AtomicU64,
-    /// Counts the requests to sync, and holds the last one that is on disk. Concurrent requests share one fsync.
-    requested: AtomicU64,
-    synced: Mutex<u64>,
     /// Held while an entry of a replaced log is deleted.
     deleting: Mutex<()>,
 }
@@ -122,17 +141,6 @@ fn millis(time: Timestamp) -> u64 {
     u64::try_from(time.0.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn failed(error: fjall::Error) -> io::Error {
-    match error {
-        fjall::Error::Io(error) => error,
-        fjall::Error::Locked => io::Error::new(io::ErrorKind::ResourceBusy, "another process uses the log"),
-        fjall::Error::Poisoned => {
-            io::Error::other("an earlier write to the log has failed: make room on its disk and restart")
-        }
-        other => io::Error::other(other),
-    }
-}
-
 /// The request and the response of an entry.
 pub(crate) fn payloads(entry: &mut Entry<Payload>) -> impl Iterator<Item = &mut Payload> {
     entry.write.iter_mut().flat_map(|write| [&mut write.request, &mut write.response])
@@ -143,52 +151,86 @@ pub(crate) fn size(entry: &Entry<Payload>) -> u64 {
 }
 
 impl Store {
-    /// `boot` names the machine's current boot.
-    pub(crate) fn open(directory: &Path, boot: String) -> io::Result<Self> {
-        let bodies = directory.join("bodies");
-        // The log has the credentials of clients.
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&bodies)?;
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory.join("log"))?;
-        let database =
-            Database::builder(directory.join("log")).cache_size(CACHE_BYTES).max_journaling_size(JOURNAL_BYTES);
-        let database = database.worker_threads(2).open().map_err(failed)?;
-        let keys = database.keyspace("sidecar", || KeyspaceCreateOptions::default().max_memtable_size(MEMTABLE_BYTES));
-        let (keys, spool) = (keys.map_err(failed)?, Spool::open(directory.join("spool"))?);
-        let (bytes, requested, synced, deleting) = Default::default();
-        let store = Self { database, keys, bodies, spool, boot, bytes, requested, synced, deleting };
-        match store.get(b"format")? {
-            None => store.put(b"format".into(), &FORMAT)?,
-            Some(FORMAT) => {}
-            Some(other) => {
-                return Err(io::Error::other(format!("the log has format {other}, and this version reads {FORMAT}")));
-            }
-        }
-        store.take_stock()?;
-        Ok(store)
+    /// Sets a damaged log aside. With `boot`, unsynced commits count as lost exactly if that has changed.
+    pub(crate) fn open(path: &Path, boot: Option<String>) -> io::Result<Self> {
+        let directory = Directory::lock(path, boot)?;
+        let log = directory.open_log()?;
+        Ok(Self {
+            has_lost_log: AtomicBool::new(log.has_lost_log),
+            log: Mutex::new(Ok(Arc::new(log))),
+            directory,
+            quarantine: Quarantine::of(path),
+            bodies: path.join("bodies"),
+            spool: Spool::open(path.join("spool"))?,
+            deleting: Mutex::default(),
+        })
     }
 
-    fn get<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
-        self.keys.get(key).map_err(failed)?.map(|value| decode(&value)).transpose()
+    fn log(&self) -> MutexGuard<'_, Result<Arc<OpenLog>, String>> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, key: Vec<u8>, value: &impl Serialize) -> io::Result<()> {
-        self.keys.insert(key, encode(value)?).map_err(failed)
+    /// Fails once damage was found.
+    fn records(&self) -> io::Result<Arc<OpenLog>> {
+        let refused = |why: &String| io::Error::other(format!("the log is damaged: {why}"));
+        let log = self.log();
+        let log = log.as_ref().map_err(refused)?;
+        log.damage.get().map_or_else(|| Ok(Arc::clone(log)), |why| Err(refused(why)))
+    }
+
+    /// Does not block.
+    pub(crate) fn lease(&self) -> io::Result<Lease> {
+        Ok(Lease { _log: self.records()? })
+    }
+
+    /// Whether every access fails until [`Store::replace_damaged`]. Does not block.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.records().is_err()
+    }
+
+    /// Sets a damaged log aside, and begins a new one. Fails while there is a [`Lease`].
+    pub(crate) fn replace_damaged(&self) -> io::Result<()> {
+        let mut slot = self.log();
+        let why = match slot.as_ref().map(|log| (log.damage.get(), Arc::strong_count(log))) {
+            Ok((None, _)) => return Ok(()),
+            Ok((Some(why), 1)) | Err(why) => why.clone(),
+            Ok((Some(why), _)) => return Err(io::Error::other(format!("it is damaged, and still in use: {why}"))),
+        };
+        let damaged = std::mem::replace(&mut *slot, Err(why.clone()));
+        // Closing waits for the disk, which no user of the lock may.
+        drop(slot);
+        drop(damaged);
+
+        self.has_lost_log.store(true, Ordering::SeqCst);
+        let next = self.directory.replace_log(&why)?;
+        *self.log() = Ok(Arc::new(next));
+        Ok(())
+    }
+
+    /// Whether a log of this directory was ever set aside or missing. A repository without records may then have had some. Does not block.
+    #[cfg_attr(not(test), expect(dead_code))]
+    pub(crate) fn has_lost_log(&self) -> bool {
+        self.has_lost_log.load(Ordering::SeqCst)
+    }
+
+    /// What operators should know about a log that was set aside lately.
+    pub(crate) fn damage_note(&self) -> Option<String> {
+        self.quarantine.note()
+    }
+
+    /// The paths of all repositories with a [`Durable`], removed ones included. The iterator is a [`Lease`].
+    #[cfg_attr(not(test), expect(dead_code))]
+    pub(crate) fn paths(&self) -> io::Result<impl Iterator<Item = io::Result<String>> + Send + use<>> {
+        let records = self.records()?;
+        Ok(records
+            .keys
+            .prefix(b"d")
+            .map(move |row| Ok(String::from_utf8_lossy(&records.row(row)?.0[1..]).into_owned())))
     }
 
     /// Where the clock has stopped.
     pub(crate) fn time(&self) -> io::Result<Timestamp> {
-        Ok(Timestamp(self.get(b"clock")?.unwrap_or(FIRST_TIME)))
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        let own = self.requested.fetch_add(1, Ordering::SeqCst) + 1;
-        let mut synced = self.synced.lock().unwrap_or_else(PoisonError::into_inner);
-        if *synced < own {
-            let covered = self.requested.load(Ordering::SeqCst);
-            self.database.persist(PersistMode::SyncData).map_err(failed)?;
-            *synced = covered;
-        }
-        Ok(())
+        Ok(Timestamp(self.records()?.get(b"clock")?.unwrap_or(FIRST_TIME)))
     }
 
     /// The file of a record's request (0) or response (1).
@@ -209,41 +251,51 @@ impl Store {
     /// Gives the payload a link of its own, which outlives the record.
     fn attach_body(&self, key: &[u8], number: usize, payload: &mut Payload) -> io::Result<()> {
         if payload.needs_file() {
+            let body = self.body_file(key, number);
+            let length = body.metadata().map_err(classify)?.len();
+            if length != payload.length {
+                return Err(damaged(format!("a body has {length} bytes instead of {}", payload.length)));
+            }
             let name = self.spool.new_name();
-            fs::hard_link(self.body_file(key, number), name.path())?;
+            fs::hard_link(body, name.path())?;
             payload.file = Some(Arc::new(name));
         }
         Ok(())
     }
 
     pub(crate) fn head(&self, path: &str) -> io::Result<Head> {
-        Ok(self.get(&key(b'h', &[path.as_bytes()]))?.unwrap_or_default())
+        Ok(self.records()?.get(&key(b'h', &[path.as_bytes()]))?.unwrap_or_default())
     }
 
     pub(crate) fn load(&self, path: &str) -> io::Result<(Head, Stored)> {
         if path.len() > PATH_MAX {
             return Err(io::Error::other(format!("the path has {} bytes, and {PATH_MAX} are allowed", path.len())));
         }
-        let (head, durable) = (self.head(path)?, self.get::<(Durable, String)>(&key(b'd', &[path.as_bytes()]))?);
-        let (durable, has_rebooted) = durable.map(|(durable, boot)| (durable, boot != self.boot)).unwrap_or_default();
+        let records = self.records()?;
+        let head = self.head(path)?;
+        let (durable, has_rebooted) = match records.get::<(Durable, String)>(&key(b'd', &[path.as_bytes()]))? {
+            Some((durable, continuity)) => (durable, continuity != records.run.continuity),
+            None => (Durable::default(), false),
+        };
         let stored = Stored { durable, history: head.history.clone(), has_intent: head.has_intent, has_rebooted };
         Ok((head, stored))
     }
 
     /// The journal keeps its order, so the log is on disk if this record is.
     pub(crate) fn persist(&self, path: &str, durable: &Durable) -> io::Result<()> {
-        self.put(key(b'd', &[path.as_bytes()]), &(durable, &self.boot))?;
-        self.sync()
+        let records = self.records()?;
+        records.put(key(b'd', &[path.as_bytes()]), &(durable, &records.run.continuity))?;
+        records.sync()
     }
 
-    fn commit(&self, mut batch: OwnedWriteBatch, path: &str, head: &Head) -> io::Result<()> {
-        batch.insert(&self.keys, key(b'h', &[path.as_bytes()]), encode(head)?);
-        batch.commit().map_err(failed)
+    fn commit(&self, mut batch: Batch, path: &str, head: &Head) -> io::Result<()> {
+        batch.insert(key(b'h', &[path.as_bytes()]), head)?;
+        self.records()?.commit(batch)
     }
 
     pub(crate) fn set_intent(&self, path: &str, head: &mut Head, has_intent: bool) -> io::Result<()> {
         head.has_intent = has_intent;
-        self.commit(self.database.batch(), path, head)
+        self.commit(Batch::default(), path, head)
     }
 
     pub(crate) fn append(
@@ -253,20 +305,20 @@ impl Store {
         now: Timestamp,
         mut entry: Entry<Payload>,
     ) -> io::Result<()> {
-        let (mut batch, key, size) = (self.database.batch(), entry_key(head.log, entry.position.index), size(&entry));
+        let (mut batch, key, size) = (Batch::default(), entry_key(head.log, entry.position.index), size(&entry));
         payloads(&mut entry).enumerate().try_for_each(|(number, payload)| self.keep_body(&key, number, payload))?;
         if let Some(write) = &entry.write {
             self.insert_response(&mut batch, head.log, now, write.id, &write.response)?;
         }
-        batch.insert(&self.keys, age_key(b'a', millis(now), &key), encode(&(path, size))?);
-        batch.insert(&self.keys, key, encode(&(millis(now), head.bytes, &entry))?);
+        batch.insert(age_key(b'a', millis(now), &key), &(path, size))?;
+        batch.insert(key, &(millis(now), head.bytes, &entry))?;
         head.bytes += size;
         if head.verified.is_none() || entry.write.as_ref().is_some_and(|write| write.request.method == VERIFY) {
             head.verified = Some(now.0);
         }
         head.history.iter_mut().for_each(|history| history.push(entry.position));
         head.has_intent = false;
-        self.bytes.fetch_add(size, Ordering::Relaxed);
+        self.records()?.bytes.fetch_add(size, Ordering::Relaxed);
         self.commit(batch, path, head)
     }
 
@@ -276,33 +328,47 @@ impl Store {
         replaced.extend(head.history.is_some().then_some(head.log));
         replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
         *head = Head { log, history: start.map(History::new), replaced, ..Head::default() };
-        self.commit(self.database.batch(), path, head)?;
-        self.sync()
+        self.commit(Batch::default(), path, head)?;
+        self.records()?.sync()
     }
 
-    pub(crate) fn entries(&self, log: u64, indexes: Range<u64>) -> io::Result<Vec<Entry<Payload>>> {
-        let read = |index| {
-            let key = entry_key(log, index);
-            let found: Option<(u64, u64, _)> = self.get(&key)?;
-            let (.., mut entry) = found.ok_or_else(|| io::Error::other(format!("the log lacks its entry {index}")))?;
-            payloads(&mut entry)
-                .enumerate()
-                .try_for_each(|(number, payload)| self.attach_body(&key, number, payload))?;
-            Ok(entry)
-        };
-        indexes.map(read).collect()
+    /// The checksum of a large body is verified when that is read.
+    pub(crate) fn entries(&self, log: u64, indexes: Range<u64>) -> io::Result<Result<Vec<Entry<Payload>>, Unreadable>> {
+        let mut entries = Vec::new();
+        for index in indexes {
+            match self.entry(&entry_key(log, index)) {
+                Err(error) if is_damage(&error) => return Ok(Err(Unreadable { log, index, error })),
+                entry => entries.push(entry?),
+            }
+        }
+        Ok(Ok(entries))
+    }
+
+    fn entry(&self, key: &[u8]) -> io::Result<Entry<Payload>> {
+        let found: Option<StoredEntry> = self.records()?.get_dispensable(key)?;
+        let (.., mut entry) = found.ok_or_else(|| damaged("it is missing"))?;
+        payloads(&mut entry).enumerate().try_for_each(|(number, payload)| self.attach_body(key, number, payload))?;
+        Ok(entry)
+    }
+
+    /// Without its bodies.
+    fn entry_if_readable(&self, key: &[u8]) -> io::Result<Option<StoredEntry>> {
+        match self.records()?.get_dispensable(key) {
+            Err(error) if is_damage(&error) => Ok(None),
+            found => found,
+        }
     }
 
     /// The size of the entries after this index, as far as the log has them.
     pub(crate) fn bytes_after(&self, head: &Head, index: u64) -> io::Result<u64> {
         let next = index.max(head.history.as_ref().map_or(0, |history| history.start().index)) + 1;
-        let found: Option<(u64, u64, Entry<Payload>)> = self.get(&entry_key(head.log, next))?;
+        let found = self.entry_if_readable(&entry_key(head.log, next))?;
         Ok(found.map_or(0, |(_, before, _)| head.bytes - before))
     }
 
     fn insert_response(
         &self,
-        batch: &mut OwnedWriteBatch,
+        batch: &mut Batch,
         log: u64,
         now: Timestamp,
         id: RequestId,
@@ -310,44 +376,44 @@ impl Store {
     ) -> io::Result<()> {
         let key = response_key(log, id);
         self.keep_body(&key, 1, response)?;
-        batch.insert(&self.keys, age_key(b'x', millis(now), &key), []);
-        batch.insert(&self.keys, key, encode(response)?);
+        batch.insert(age_key(b'x', millis(now), &key), &())?;
+        batch.insert(key, response)?;
         Ok(())
     }
 
     /// Adds a row of a snapshot's request table.
     pub(crate) fn add_response(&self, log: u64, now: Timestamp, id: RequestId, response: &Payload) -> io::Result<()> {
-        let mut batch = self.database.batch();
+        let mut batch = Batch::default();
         self.insert_response(&mut batch, log, now, id, response)?;
-        batch.commit().map_err(failed)
+        self.records()?.commit(batch)
     }
 
+    /// A row whose body is missing comes without its file. So pass each row through [`intact_or_lost`](crate::log::intact_or_lost).
     pub(crate) fn response(&self, log: u64, id: RequestId) -> io::Result<Option<Payload>> {
         let key = response_key(log, id);
-        self.get(&key)?.map_or(Ok(None), |response| self.with_body(&key, response))
+        self.records()?.get(&key)?.map_or(Ok(None), |response| self.with_body(&key, response))
     }
 
     /// `None` if the row has just expired.
     fn with_body(&self, key: &[u8], mut response: Payload) -> io::Result<Option<Payload>> {
         match self.attach_body(key, 1, &mut response) {
-            Err(error)
-                if error.kind() == io::ErrorKind::NotFound && !self.keys.contains_key(key).map_err(failed)? =>
-            {
-                Ok(None)
-            }
-            attached => attached.map(|()| Some(response)),
+            Err(_) if !self.records()?.contains(key)? => Ok(None),
+            Err(error) if !is_damage(&error) => Err(error),
+            _ => Ok(Some(response)),
         }
     }
 
-    /// The request table as it is now, however late the rows are read.
-    pub(crate) fn responses(self: &Arc<Self>, log: u64) -> Responses {
+    /// The request table as it is now, however late the rows are read. They are as in [`Store::response`].
+    pub(crate) fn responses(self: &Arc<Self>, log: u64) -> io::Result<Responses> {
         let store = Arc::clone(self);
-        let row = move |row: fjall::Guard| {
-            let (key, value) = row.into_inner().map_err(failed)?;
+        let records = self.records()?;
+        let rows = records.keys.prefix(key(b'r', &[&log.to_be_bytes()]));
+        let row = move |row| {
+            let (key, value) = records.row(row)?;
             let id = RequestId(u128::from_be_bytes(key.last_chunk().copied().unwrap_or_default()));
-            Ok(store.with_body(&key, decode(&value)?)?.map(|response| (id, response)))
+            Ok(store.with_body(&key, records.noting(decode_value(&key, &value))?)?.map(|response| (id, response)))
         };
-        Box::new(self.keys.prefix(key(b'r', &[&log.to_be_bytes()])).map(row).filter_map(Result::transpose))
+        Ok(Box::new(rows.map(row).filter_map(Result::transpose)))
     }
 }
 

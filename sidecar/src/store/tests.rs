@@ -3,21 +3,21 @@ use crate::protocol::{Logged, REQUEST_TTL};
 use http_body_util::{BodyExt as _, Full};
 use std::process::Command;
 
-const HOUR: Duration = Duration::from_secs(3_600);
+pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 /// Makes the test program the process that crashes, with its log in this directory.
 const CRASHES_IN: &str = "QUORATE_TEST_CRASHES_IN";
 
-fn at(index: u64) -> Position {
+pub(super) fn at(index: u64) -> Position {
     Position { epoch: "1.1".parse().unwrap(), index, run: 7 }
 }
 
-fn second(number: u64) -> Timestamp {
+pub(super) fn second(number: u64) -> Timestamp {
     Timestamp(Duration::from_secs(1_000_000 + number))
 }
 
 /// A log of `a`, with an entry each second whose request and response have these sizes.
-async fn with_log(directory: &Path, sizes: &[usize]) -> (Store, Head) {
-    let (store, mut head) = (Store::open(directory, "first boot".to_owned()).unwrap(), Head::default());
+pub(super) async fn with_log(directory: &Path, sizes: &[usize]) -> (Store, Head) {
+    let (store, mut head) = (Store::open(directory, None).unwrap(), Head::default());
     store.reset("a", &mut head, 1, Some(at(0))).unwrap();
     store.persist("a", &Durable { is_unsynced: true, ..Durable::default() }).unwrap();
     for (index, size) in (1..).zip(sizes) {
@@ -32,7 +32,7 @@ async fn with_log(directory: &Path, sizes: &[usize]) -> (Store, Head) {
 }
 
 fn records(store: &Store) -> String {
-    store.keys.iter().map(|row| char::from(row.key().unwrap()[0])).collect()
+    store.records().unwrap().keys.iter().map(|row| char::from(row.key().unwrap()[0])).collect()
 }
 
 #[tokio::test]
@@ -47,14 +47,14 @@ async fn records_that_were_never_synced_survive_a_killed_process() {
     let mut crashes = Command::new(std::env::current_exe().unwrap());
     let crashed = crashes.arg("records_that_were_never_synced").env(CRASHES_IN, directory.path()).output().unwrap();
     assert_eq!(crashed.status.code(), None);
-    for (boot, has_rebooted) in [("first boot", false), ("second boot", true)] {
-        let store = Store::open(directory.path(), boot.to_owned()).unwrap();
+    for (boot, has_rebooted) in [(None, false), (Some("another boot"), true)] {
+        let store = Store::open(directory.path(), boot.map(str::to_owned)).unwrap();
         let (head, stored) = store.load("a").unwrap();
         assert_eq!(
             (stored.history.unwrap().head(), stored.has_intent, stored.has_rebooted),
             (at(2), true, has_rebooted)
         );
-        let large = store.entries(head.log, 1..3).unwrap().pop().unwrap().write.unwrap().request;
+        let large = store.entries(head.log, 1..3).unwrap().unwrap().pop().unwrap().write.unwrap().request;
         assert_eq!(large.body().collect().await.unwrap().to_bytes(), vec![1; 100_000]);
         assert_eq!(fs::read_dir(&store.bodies).unwrap().count(), 3);
     }
@@ -70,10 +70,13 @@ async fn the_oldest_entries_go_by_age_or_size_and_responses_stay_for_their_own_t
     assert_eq!(sweep(second(5), HOUR, 500_000), Some(Trim { log: 1, expired: 2, excess: 2 }));
     assert_eq!(sweep(second(5), Duration::from_secs(1), 700_000), Some(Trim { log: 1, expired: 3, excess: 1 }));
     store.trim("a", &mut head, at(4)).unwrap();
-    assert_eq!((sweep(second(5), Duration::ZERO, 0), store.bytes.load(Ordering::Relaxed)), (None, 0));
+    assert_eq!(
+        (sweep(second(5), Duration::ZERO, 0), store.records().unwrap().bytes.load(Ordering::Relaxed)),
+        (None, 0)
+    );
     assert!(store.response(1, RequestId(1)).unwrap().is_some());
     sweep(second(5).after(REQUEST_TTL), HOUR, u64::MAX);
-    assert_eq!((records(&store).as_str(), fs::read_dir(&store.bodies).unwrap().count()), ("cdfh", 0));
+    assert_eq!((records(&store).as_str(), fs::read_dir(&store.bodies).unwrap().count()), ("cdfhst", 0));
 }
 
 #[tokio::test]
@@ -83,7 +86,7 @@ async fn a_replaced_log_is_empty_at_once_and_its_records_expire() {
     store.reset("a", &mut head, 2, Some(at(9))).unwrap();
     assert!(store.response(head.log, RequestId(1)).unwrap().is_none());
     assert!(Sweeper::default().sweep(&store, second(5).after(HOUR), HOUR, u64::MAX).unwrap().is_empty());
-    assert_eq!((records(&store).as_str(), fs::read_dir(&store.bodies).unwrap().count()), ("cdfh", 0));
+    assert_eq!((records(&store).as_str(), fs::read_dir(&store.bodies).unwrap().count()), ("cdfhst", 0));
 }
 
 #[tokio::test]
@@ -92,16 +95,19 @@ async fn the_clock_goes_on_where_it_has_stopped_and_only_the_owner_reads_the_fil
     let (store, _) = with_log(directory.path(), &[]).await;
     Sweeper::default().sweep(&store, second(5), HOUR, u64::MAX).unwrap();
     drop(store);
-    assert_eq!(Store::open(directory.path(), String::new()).unwrap().time().unwrap(), second(5));
+    assert_eq!(Store::open(directory.path(), None).unwrap().time().unwrap(), second(5));
     for inner in fs::read_dir(directory.path()).unwrap() {
-        assert_eq!(std::os::unix::fs::MetadataExt::mode(&inner.unwrap().metadata().unwrap()) & 0o777, 0o700);
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&inner.unwrap().metadata().unwrap()) & 0o077, 0);
     }
 }
 
 #[tokio::test]
 async fn a_log_of_a_later_format_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    with_log(directory.path(), &[]).await.0.put(b"format".into(), &2).unwrap();
-    let refused = Store::open(directory.path(), String::new()).err().unwrap();
-    assert_eq!(refused.to_string(), "the log has format 2, and this version reads 1");
+    let mut batch = Batch::default();
+    batch.insert_format(3).unwrap();
+    with_log(directory.path(), &[]).await.0.records().unwrap().commit(batch).unwrap();
+    let refused = Store::open(directory.path(), None).err().unwrap();
+    assert_eq!(refused.to_string(), "the log has format 3, and this version reads 1 to 2");
+    assert!(!directory.path().join("damaged").exists());
 }

@@ -97,7 +97,7 @@ impl Service {
         self.lists.lock().unwrap().get(path).cloned().unwrap_or_default()
     }
 
-    /// `Append` adds the first bytes and the length of its request, and responds with the length of the list.
+    /// `Append` adds the first bytes and the length of its request, and responds with the length of the list. `Push` responds with nothing.
     pub async fn call(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (head, mut body) = request.into_parts();
         let path = head.headers["quorate-path"].to_str()?;
@@ -122,6 +122,7 @@ impl Service {
         self.holds_responses.subscribe().wait_for(|holds| !holds).await?;
         match head.uri.path() {
             "/t.List/Crash" => Err("the connection was reset".into()),
+            "/t.List/Push" => Ok(response(stream::empty(), 0)),
             "/t.List/Clock" => Ok(response(one(format!("{:p}", Arc::as_ptr(&self.0))), 0)),
             "/t.List/Large" => Ok(response(one(count.to_string().repeat(300_000)), 0)),
             _ => Ok(response(one(count.to_string()), 0)),

@@ -3,7 +3,9 @@
 mod backups;
 mod cluster;
 mod commands;
+mod damage;
 mod failovers;
+mod versions;
 
 use bytes::Bytes;
 use cluster::{Cluster, LIMIT, Node, request, text, until, upload};
