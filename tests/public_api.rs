@@ -17,6 +17,10 @@ mod second_release;
 #[path = "public_api/1211aaa7.rs"]
 #[rustfmt::skip]
 mod third_release;
+/// The public API of the fourth release. It must always compile.
+#[path = "public_api/da580a7b.rs"]
+#[rustfmt::skip]
+mod fourth_release;
 
 use quorate::{
     Config, Ports, Supervisor, actors::NodeHandle, rules::settings::Profile, store::memory::MemoryStore,

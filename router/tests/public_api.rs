@@ -4,3 +4,7 @@
 #[path = "public_api/current.rs"]
 #[rustfmt::skip]
 mod current;
+/// That of the fourth release, which was the first with this library. It must always compile.
+#[path = "public_api/da580a7b.rs"]
+#[rustfmt::skip]
+mod fourth_release;

@@ -12,3 +12,7 @@ mod second_release;
 #[path = "public_api/1211aaa7.rs"]
 #[rustfmt::skip]
 mod third_release;
+/// That of the fourth release. It must always compile.
+#[path = "public_api/da580a7b.rs"]
+#[rustfmt::skip]
+mod fourth_release;

@@ -351,6 +351,35 @@ use quorate::rules::quorum::WriteQuorum as _;
 use quorate::rules::settings::Profile as _;
 use quorate::rules::settings::Settings as _;
 use quorate::rules::settings::WithoutCandidate as _;
+use quorate::rules::sidecar::AGE_KEY as _;
+use quorate::rules::sidecar::BackupCall as _;
+use quorate::rules::sidecar::CRASHES_KEY as _;
+use quorate::rules::sidecar::Claim as _;
+use quorate::rules::sidecar::Command as _;
+use quorate::rules::sidecar::Condition as _;
+use quorate::rules::sidecar::Doubt as _;
+use quorate::rules::sidecar::Finding as _;
+use quorate::rules::sidecar::FromSidecar as _;
+use quorate::rules::sidecar::HandOver as _;
+use quorate::rules::sidecar::Hello as _;
+use quorate::rules::sidecar::LOG_PREFIX as _;
+use quorate::rules::sidecar::OUTCOME_KEY as _;
+use quorate::rules::sidecar::Order as _;
+use quorate::rules::sidecar::Outcome as _;
+use quorate::rules::sidecar::Position as _;
+use quorate::rules::sidecar::ROUTE_KEY as _;
+use quorate::rules::sidecar::Reply as _;
+use quorate::rules::sidecar::Report as _;
+use quorate::rules::sidecar::Request as _;
+use quorate::rules::sidecar::RequestKind as _;
+use quorate::rules::sidecar::Route as _;
+use quorate::rules::sidecar::State as _;
+use quorate::rules::sidecar::ToSidecar as _;
+use quorate::rules::sidecar::Totals as _;
+use quorate::rules::sidecar::Usage as _;
+use quorate::rules::sidecar::WHOLE_KEY as _;
+use quorate::rules::sidecar::hand_over as _;
+use quorate::rules::sidecar::is_sidecar as _;
 use quorate::rules::time::Age as _;
 use quorate::rules::time::DatabaseTime as _;
 use quorate::store::Acknowledged as _;
@@ -1104,6 +1133,20 @@ fn functions() {
     { fn call(a0: quorate::rules::settings::Profile) -> &'static str { <quorate::rules::settings::Profile>::as_str(a0) } }
     { fn call(a0: quorate::rules::settings::Profile) -> quorate::rules::settings::Settings { <quorate::rules::settings::Settings>::of(a0) } }
     { fn call<'own>(a0: &'own quorate::rules::settings::Settings) -> Vec<String> { <quorate::rules::settings::Settings>::problems(a0) } }
+    let _ = <quorate::rules::sidecar::BackupCall>::METHOD;
+    { fn call(a0: &quorate::rules::election::ElectionFacts) -> Option<quorate::rules::sidecar::Claim> { <quorate::rules::sidecar::Claim>::of(a0) } }
+    { fn call<'own>(a0: &'own quorate::rules::sidecar::Claim, a1: &quorate::rules::election::ElectionFacts) -> bool { <quorate::rules::sidecar::Claim>::is_forgotten(a0, a1) } }
+    { fn call<'own>(a0: &'own quorate::rules::sidecar::Claim, a1: &quorate::rules::sidecar::Claim) -> bool { <quorate::rules::sidecar::Claim>::is_after(a0, a1) } }
+    { fn call(a0: quorate::rules::sidecar::Outcome) -> &'static str { <quorate::rules::sidecar::Outcome>::as_str(a0) } }
+    { fn call(a0: &[u8]) -> Option<quorate::rules::sidecar::Outcome> { <quorate::rules::sidecar::Outcome>::of(a0) } }
+    { fn call(a0: quorate::rules::sidecar::Claim, a1: (quorate::rules::epoch::Era, quorate::rules::epoch::FactsVersion), a2: &quorate::rules::quorum::ReplicaSet, a3: quorate::rules::quorum::WriteQuorum) -> quorate::rules::sidecar::Route { <quorate::rules::sidecar::Route>::new(a0, a1, a2, a3) } }
+    { fn call<'own>(a0: &'own quorate::rules::sidecar::Route, a1: quorate::rules::sidecar::Route) -> Option<quorate::rules::sidecar::Route> { <quorate::rules::sidecar::Route>::updated(a0, a1) } }
+    { fn call(a0: quorate::rules::sidecar::State) -> Option<quorate::rules::sidecar::Position> { <quorate::rules::sidecar::State>::position(a0) } }
+    let _ = <quorate::rules::sidecar::ToSidecar>::METHOD;
+    let _ = <quorate::rules::sidecar::ToSidecar>::HEARTBEAT;
+    let _ = <quorate::rules::sidecar::ToSidecar>::SILENCE_MAX;
+    { fn call(a0: &quorate::rules::election::ElectionFacts, a1: &quorate::rules::settings::Settings, a2: &quorate::rules::ids::Voter, a3: &quorate::rules::ids::Storage) -> quorate::rules::sidecar::HandOver { quorate::rules::sidecar::hand_over(a0, a1, a2, a3) } }
+    { fn call(a0: &quorate::rules::ids::EpochLogId) -> bool { quorate::rules::sidecar::is_sidecar(a0) } }
     { fn call(a0: std::time::Duration) -> quorate::rules::time::Age { <quorate::rules::time::Age>::of(a0) } }
     { fn call(a0: quorate::rules::time::Age, a1: std::time::Duration) -> bool { <quorate::rules::time::Age>::is_within(a0, a1) } }
     { fn call(a0: quorate::rules::time::Age, a1: std::time::Duration) -> bool { <quorate::rules::time::Age>::is_within_as_praefect(a0, a1) } }
@@ -1526,6 +1569,33 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate::rules::settings::Profile) { match it { quorate::rules::settings::Profile::Default {  } => { let _: () = (); } quorate::rules::settings::Profile::Lan {  } => { let _: () = (); } quorate::rules::settings::Profile::Praefect {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate::rules::settings::Settings) { match it { quorate::rules::settings::Settings { profile: f0, policy: f1, expected_supervisors: f2, voter_ttl: f3, vote_ttl: f4, decision_ttl: f5, without_candidate: f6, praefect_notifications: f7 } => { let _: (&mut quorate::rules::settings::Profile, &mut quorate::rules::health::QuorumPolicy, &mut Option<u32>, &mut std::time::Duration, &mut std::time::Duration, &mut std::time::Duration, &mut quorate::rules::settings::WithoutCandidate, &mut bool) = (f0, f1, f2, f3, f4, f5, f6, f7); } } } }
     { fn take(it: &mut quorate::rules::settings::WithoutCandidate) { match it { quorate::rules::settings::WithoutCandidate::Keep {  } => { let _: () = (); } quorate::rules::settings::WithoutCandidate::Demote {  } => { let _: () = (); } } } }
+    let _: &str = quorate::rules::sidecar::AGE_KEY;
+    { fn take(it: &mut quorate::rules::sidecar::BackupCall) { match it { quorate::rules::sidecar::BackupCall { log: f0, path: f1, route: f2, restores: f3 } => { let _: (&mut quorate::rules::ids::EpochLogId, &mut String, &mut quorate::rules::sidecar::Route, &mut bool) = (f0, f1, f2, f3); } } } }
+    let _: &str = quorate::rules::sidecar::CRASHES_KEY;
+    { fn take(it: &mut quorate::rules::sidecar::Claim) { match it { quorate::rules::sidecar::Claim { repository: f0, epoch: f1, primary: f2 } => { let _: (&mut quorate::rules::ids::RepositoryId, &mut quorate::rules::epoch::Epoch, &mut Option<quorate::rules::ids::Storage>) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Command) { match it { quorate::rules::sidecar::Command::CatchUp { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Route,) = (f0,); } quorate::rules::sidecar::Command::Remove { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Claim,) = (f0,); } quorate::rules::sidecar::Command::Fence { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Claim,) = (f0,); } quorate::rules::sidecar::Command::Verify { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Route,) = (f0,); } quorate::rules::sidecar::Command::Confirm { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Route,) = (f0,); } quorate::rules::sidecar::Command::Resync {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Condition) { match it { quorate::rules::sidecar::Condition::Blocked { 0: f0 } => { let _: (&mut String,) = (f0,); } quorate::rules::sidecar::Condition::Failing { 0: f0 } => { let _: (&mut String,) = (f0,); } quorate::rules::sidecar::Condition::Outvoted { method: f0 } => { let _: (&mut Option<String>,) = (f0,); } quorate::rules::sidecar::Condition::Diverged { method: f0 } => { let _: (&mut Option<String>,) = (f0,); } quorate::rules::sidecar::Condition::Importing { bytes: f0 } => { let _: (&mut u64,) = (f0,); } quorate::rules::sidecar::Condition::Lagging { writes: f0, bytes: f1 } => { let _: (&mut u64, &mut u64) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Doubt) { match it { quorate::rules::sidecar::Doubt::Outvoted {  } => { let _: () = (); } quorate::rules::sidecar::Doubt::Diverged {  } => { let _: () = (); } quorate::rules::sidecar::Doubt::Uncertain {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Finding) { match it { quorate::rules::sidecar::Finding { path: f0, storage: f1, condition: f2, age: f3 } => { let _: (&mut String, &mut quorate::rules::ids::Storage, &mut quorate::rules::sidecar::Condition, &mut std::time::Duration) = (f0, f1, f2, f3); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::FromSidecar) { match it { quorate::rules::sidecar::FromSidecar::Report { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Report,) = (f0,); } quorate::rules::sidecar::FromSidecar::Request { 0: f0, 1: f1 } => { let _: (&mut String, &mut quorate::rules::sidecar::Request) = (f0, f1); } quorate::rules::sidecar::FromSidecar::Sizes { 0: f0, 1: f1 } => { let _: (&mut u64, &mut Vec<(quorate::rules::ids::RepositoryId, u64)>) = (f0, f1); } quorate::rules::sidecar::FromSidecar::Done { 0: f0, 1: f1 } => { let _: (&mut u64, &mut Result<(), String>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::HandOver) { match it { quorate::rules::sidecar::HandOver::Elect {  } => { let _: () = (); } quorate::rules::sidecar::HandOver::StepAside {  } => { let _: () = (); } quorate::rules::sidecar::HandOver::Wait {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Hello) { match it { quorate::rules::sidecar::Hello { cluster: f0, virtual_storage: f1, storage: f2, addresses: f3 } => { let _: (&mut quorate::rules::ids::ClusterId, &mut quorate::rules::ids::VirtualStorage, &mut quorate::rules::ids::Storage, &mut std::collections::BTreeMap<quorate::rules::ids::Storage, String>) = (f0, f1, f2, f3); } } } }
+    let _: &str = quorate::rules::sidecar::LOG_PREFIX;
+    let _: &str = quorate::rules::sidecar::OUTCOME_KEY;
+    { fn take(it: &mut quorate::rules::sidecar::Order) { match it { quorate::rules::sidecar::Order::Fence { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Claim,) = (f0,); } quorate::rules::sidecar::Order::Reply { 0: f0, 1: f1 } => { let _: (&mut u64, &mut quorate::rules::sidecar::Reply) = (f0, f1); } quorate::rules::sidecar::Order::Import { 0: f0, 1: f1 } => { let _: (&mut quorate::rules::sidecar::Claim, &mut quorate::rules::sidecar::State) = (f0, f1); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Outcome) { match it { quorate::rules::sidecar::Outcome::Confirmed {  } => { let _: () = (); } quorate::rules::sidecar::Outcome::Refused {  } => { let _: () = (); } quorate::rules::sidecar::Outcome::Invalid {  } => { let _: () = (); } quorate::rules::sidecar::Outcome::Interrupted {  } => { let _: () = (); } quorate::rules::sidecar::Outcome::Crashed {  } => { let _: () = (); } quorate::rules::sidecar::Outcome::Unknown {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Position) { match it { quorate::rules::sidecar::Position { epoch: f0, index: f1, run: f2 } => { let _: (&mut quorate::rules::epoch::Epoch, &mut u64, &mut u64) = (f0, f1, f2); } } } }
+    let _: &str = quorate::rules::sidecar::ROUTE_KEY;
+    { fn take(it: &mut quorate::rules::sidecar::Reply) { match it { quorate::rules::sidecar::Reply::Route { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Route,) = (f0,); } quorate::rules::sidecar::Reply::Acknowledged { generation: f0, in_sync: f1, copies: f2 } => { let _: (&mut quorate::rules::epoch::Generation, &mut std::collections::BTreeSet<quorate::rules::ids::Storage>, &mut usize) = (f0, f1, f2); } quorate::rules::sidecar::Reply::InSync { 0: f0, 1: f1 } => { let _: (&mut quorate::rules::epoch::Generation, &mut std::collections::BTreeSet<quorate::rules::ids::Storage>) = (f0, f1); } quorate::rules::sidecar::Reply::Failed {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Report) { match it { quorate::rules::sidecar::Report { log: f0, problem: f1, findings: f2, totals: f3, blocked: f4, usage: f5 } => { let _: (&mut quorate::rules::ids::EpochLogId, &mut Option<String>, &mut Vec<quorate::rules::sidecar::Finding>, &mut quorate::rules::sidecar::Totals, &mut std::collections::BTreeSet<quorate::rules::ids::RepositoryId>, &mut quorate::rules::sidecar::Usage) = (f0, f1, f2, f3, f4, f5); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Request) { match it { quorate::rules::sidecar::Request { claim: f0, id: f1, kind: f2 } => { let _: (&mut quorate::rules::sidecar::Claim, &mut u64, &mut quorate::rules::sidecar::RequestKind) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::RequestKind) { match it { quorate::rules::sidecar::RequestKind::Acknowledge { 0: f0, 1: f1 } => { let _: (&mut std::collections::BTreeSet<quorate::rules::ids::Storage>, &mut Option<u32>) = (f0, f1); } quorate::rules::sidecar::RequestKind::InSync {  } => { let _: () = (); } quorate::rules::sidecar::RequestKind::HandOver { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::rules::sidecar::RequestKind::Isolated {  } => { let _: () = (); } quorate::rules::sidecar::RequestKind::Import { replica: f0, replaces: f1 } => { let _: (&mut quorate::rules::ids::Storage, &mut quorate::rules::sidecar::State) = (f0, f1); } quorate::rules::sidecar::RequestKind::Lost {  } => { let _: () = (); } quorate::rules::sidecar::RequestKind::Route { 0: f0 } => { let _: (&mut Option<u32>,) = (f0,); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Route) { match it { quorate::rules::sidecar::Route { claim: f0, version: f1, hosts: f2, copies: f3, demanded: f4 } => { let _: (&mut quorate::rules::sidecar::Claim, &mut (quorate::rules::epoch::Era, quorate::rules::epoch::FactsVersion), &mut std::collections::BTreeSet<quorate::rules::ids::Storage>, &mut usize, &mut Option<u32>) = (f0, f1, f2, f3, f4); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::State) { match it { quorate::rules::sidecar::State::Blank {  } => { let _: () = (); } quorate::rules::sidecar::State::Inherited { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Position,) = (f0,); } quorate::rules::sidecar::State::Doubtful { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Doubt,) = (f0,); } quorate::rules::sidecar::State::At { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Position,) = (f0,); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::ToSidecar) { match it { quorate::rules::sidecar::ToSidecar::Hello { 0: f0 } => { let _: (&mut quorate::rules::sidecar::Hello,) = (f0,); } quorate::rules::sidecar::ToSidecar::Heartbeat { is_deciding: f0 } => { let _: (&mut bool,) = (f0,); } quorate::rules::sidecar::ToSidecar::Silent { 0: f0 } => { let _: (&mut quorate::rules::ids::Storage,) = (f0,); } quorate::rules::sidecar::ToSidecar::Order { 0: f0, 1: f1 } => { let _: (&mut String, &mut quorate::rules::sidecar::Order) = (f0, f1); } quorate::rules::sidecar::ToSidecar::Command { 0: f0, 1: f1, 2: f2 } => { let _: (&mut String, &mut u64, &mut quorate::rules::sidecar::Command) = (f0, f1, f2); } quorate::rules::sidecar::ToSidecar::Measure { 0: f0 } => { let _: (&mut u64,) = (f0,); } quorate::rules::sidecar::ToSidecar::Cancel { 0: f0 } => { let _: (&mut u64,) = (f0,); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Totals) { match it { quorate::rules::sidecar::Totals { lag_writes: f0, lag_bytes: f1, imports: f2, import_bytes: f3, diverged: f4 } => { let _: (&mut u64, &mut u64, &mut u64, &mut u64, &mut u64) = (f0, f1, f2, f3, f4); } } } }
+    { fn take(it: &mut quorate::rules::sidecar::Usage) { match it { quorate::rules::sidecar::Usage { bytes: f0, space: f1 } => { let _: (&mut Option<u64>, &mut Option<quorate::rules::placement::Space>) = (f0, f1); } } } }
+    let _: &str = quorate::rules::sidecar::WHOLE_KEY;
     { fn take(it: &mut quorate::rules::time::Age) { match it { quorate::rules::time::Age { 0: f0 } => { let _: (&mut i64,) = (f0,); } } } }
     { fn take(it: &mut quorate::rules::time::DatabaseTime) { match it { quorate::rules::time::DatabaseTime { 0: f0 } => { let _: (&mut i64,) = (f0,); } } } }
     { fn take(it: &mut quorate::store::Acknowledged) { match it { quorate::store::Acknowledged { generation: f0, outdated: f1, .. } => { let _: (&mut quorate::rules::epoch::Generation, &mut Option<quorate::rules::epoch::Generation>) = (f0, f1); } } } }
@@ -1938,6 +2008,27 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::rules::settings::Profile>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::settings::Settings>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::hash::Hash>() {} is::<quorate::rules::settings::WithoutCandidate>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::BackupCall>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Claim>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Command>(); }
+    { fn is<T: Clone + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Condition>(); }
+    { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Doubt>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Finding>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::FromSidecar>(); }
+    { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::sidecar::HandOver>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Hello>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Order>(); }
+    { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Outcome>(); }
+    { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Position>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Reply>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Report>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Request>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::RequestKind>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Route>(); }
+    { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::State>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::ToSidecar>(); }
+    { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Totals>(); }
+    { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::sidecar::Usage>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::time::Age>(); }
     { fn is<T: Clone + Copy + Default + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug>() {} is::<quorate::rules::time::DatabaseTime>(); }
     { fn is<T: Clone + Copy + Eq + PartialEq + Send + Sync + std::fmt::Debug>() {} is::<quorate::store::Acknowledged>(); }
@@ -2268,8 +2359,8 @@ fn traits() {
     { fn call<'a, S: quorate::transport::Transport + ?Sized>(a0: &'a S, a1: &'a <S as quorate::transport::Transport>::Connection, a2: &'a quorate::rules::election::Primary, a3: std::time::Duration) -> futures_util::future::BoxFuture<'a, Option<std::time::Duration>> { <S as quorate::transport::Transport>::drain_writes(a0, a1, a2, a3) } }
     { fn call<'a, S: quorate::transport::Transport + ?Sized>(a0: &'a S, a1: &'a <S as quorate::transport::Transport>::Connection, a2: &'a quorate::rules::election::Primary, a3: quorate::rules::epoch::Generation) -> futures_util::future::BoxFuture<'a, bool> { <S as quorate::transport::Transport>::record_write(a0, a1, a2, a3) } }
     { fn call<'a, S: quorate::transport::Transport + ?Sized>(a0: &'a S, a1: &'a <S as quorate::transport::Transport>::Connection, a2: &'a quorate::rules::election::Primary) -> futures_util::future::BoxFuture<'a, ()> { <S as quorate::transport::Transport>::announce(a0, a1, a2) } }
-    {  }
-    {  }
+    { fn call<'own, S: quorate::transport::Transport + ?Sized>(a0: &'own S, a1: &<S as quorate::transport::Transport>::Connection, a2: &quorate::rules::sidecar::BackupCall, a3: futures_util::stream::BoxStream<'static, Vec<u8>>) -> futures_util::stream::BoxStream<'static, Result<Vec<u8>, String>> { <S as quorate::transport::Transport>::backup(a0, a1, a2, a3) } }
+    { fn call<'own, S: quorate::transport::Transport + ?Sized>(a0: &'own S, a1: &<S as quorate::transport::Transport>::Connection, a2: futures_util::stream::BoxStream<'static, quorate::rules::sidecar::ToSidecar>) -> futures_util::stream::BoxStream<'static, Result<quorate::rules::sidecar::FromSidecar, String>> { <S as quorate::transport::Transport>::control(a0, a1, a2) } }
     { struct Own<T>(std::marker::PhantomData<fn() -> T>); impl quorate::transport::grpc::CallHook for Own<()> { } }
     { fn call<'own, S: quorate::transport::grpc::CallHook + ?Sized>(a0: &'own S, a1: &quorate::transport::grpc::Call, a2: &mut tonic::metadata::MetadataMap) -> Result<(), tonic::Status> { <S as quorate::transport::grpc::CallHook>::starting(a0, a1, a2) } }
     { fn call<'own, S: quorate::transport::grpc::CallHook + ?Sized>(a0: &'own S, a1: &quorate::transport::grpc::Call, a2: tonic::Code, a3: std::time::Duration) { <S as quorate::transport::grpc::CallHook>::ended(a0, a1, a2, a3) } }

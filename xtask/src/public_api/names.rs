@@ -16,11 +16,17 @@ const RE_EXPORTED: &[(&str, &str)] = &[
     ("bytes::bytes", "tonic::codegen"),
     ("futures_core", "futures_util"),
     ("http::header::map", "http::header"),
+    ("http::header::value", "http::header"),
     ("http::uri::path", "http::uri"),
     ("prost::message", "prost"),
     ("prometheus_client::registry", "quorate::telemetry::prometheus"),
+    ("quorate::config::secret", "quorate::config"),
+    ("quorate::fencing::store", "quorate::fencing"),
     ("quorate::rules::election::facts", "quorate::rules::election"),
+    ("quorate::rules::sidecar::control", "quorate::rules::sidecar"),
+    ("quorate::rules::sidecar::report", "quorate::rules::sidecar"),
     ("quorate::supervisor", "quorate"),
+    ("quorate::transport::grpc::network", "quorate::transport::grpc"),
     ("quorate_router::waiting", "quorate_router"),
     ("serde_core", "serde"),
     ("std::collections::btree::map", "std::collections"),
@@ -34,9 +40,11 @@ const RE_EXPORTED: &[(&str, &str)] = &[
     ("std::ops::async_function", "std::ops"),
     ("std::ops::deref", "std::ops"),
     ("std::ops::function", "std::ops"),
+    ("std::ops::range", "std::ops"),
     ("std::str::traits", "std::str"),
     ("tokio::io::async_read", "tokio::io"),
     ("tokio::io::async_write", "tokio::io"),
+    ("tokio::sync::mpsc::bounded", "tokio::sync::mpsc"),
     ("tonic::client::service", "tonic::client"),
     ("tonic::codec::compression", "tonic::codec"),
     ("tonic::codec::decode", "tonic::codec"),
@@ -51,6 +59,7 @@ const RE_EXPORTED: &[(&str, &str)] = &[
     ("tonic::transport::channel", "tonic::transport"),
     ("tonic::transport::error", "tonic::transport"),
     ("tonic::transport::server::conn", "tonic::transport::server"),
+    ("tower::util::boxed_clone_sync", "tower::util"),
     ("tower_layer::stack", "tower::layer::util"),
     ("tower_service", "tower"),
 ];
@@ -210,7 +219,10 @@ impl<'a> Names<'a> {
             "impl_trait" => format!("impl {}", self.bounds(inner, scope)?),
             "qualified_path" => {
                 let (own, name) = (self.ty(&inner["self_type"], scope)?, text(&inner["name"]));
-                format!("<{own} as {}>::{name}", self.path(&inner["trait"], scope)?)
+                let of_trait = self.path(&inner["trait"], scope)?;
+                // Generated clients say `T::Error`, for which rustdoc leaves out the trait's argument.
+                let argument = if of_trait == "tonic::client::GrpcService" { "<tonic::body::Body>" } else { "" };
+                format!("<{own} as {of_trait}{argument}>::{name}")
             }
             "function_pointer" => {
                 let inputs = list_of(&inner["sig"]["inputs"]).map(|input| &input[1]);
