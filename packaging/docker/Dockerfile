@@ -1,4 +1,4 @@
-# docker build -f packaging/docker/Dockerfile -t quorate:0.1.0 .
+# docker build -f packaging/docker/Dockerfile -t quorate:0.1.5 .
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /source
 COPY . .

@@ -9,6 +9,7 @@ mod debian;
 mod monitoring;
 mod promql;
 mod systemd;
+mod versions;
 
 use serde_json::{Value, json};
 use std::{
