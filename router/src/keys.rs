@@ -71,12 +71,18 @@ const KEYS: &[RouterKey] = &[
     RouterKey::new(
         "reads",
         Other(METHODS, |to, value| add_methods(&mut to.reads, value), |_| String::new()),
-        "Methods that only read. Unlisted methods are classified by name: `Get…`, `List…` and the like are reads.",
+        "Methods that only read, whatever their name.",
     ),
     RouterKey::new(
         "writes",
         Other(METHODS, |to, value| add_methods(&mut to.writes, value), |_| String::new()),
         "Methods that write, whatever their name. Takes precedence over `reads`.",
+    ),
+    RouterKey::new(
+        "guess_reads",
+        Flag(|of| &mut of.guess_reads),
+        "Whether unlisted methods are classified by name: `Get…`, `List…` and the like are reads, but not `GetOrCreate`. With `false` they \
+         are all writes. Turn it off once `reads` is complete.",
     ),
     RouterKey::new(
         "idempotent",

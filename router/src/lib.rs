@@ -21,7 +21,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `service` | takes a call, and refuses what clients must not reach |
-//! | `options`, `target`, `field`, `metadata` | which calls write, which repository a call is for, and what nodes are told |
+//! | `options`, `guess`, `target`, `field`, `metadata` | which calls write, which repository a call is for, and what nodes are told |
 //! | `keys` | the table `[router]` of the configuration file |
 //! | `read`, `write` | the way of each kind of call |
 //! | `call` | one attempt, and the wait before the next |
@@ -52,6 +52,7 @@ mod create;
 mod decision;
 mod failing;
 mod field;
+mod guess;
 #[doc(hidden)] // For the daemon.
 pub mod keys;
 mod local;
@@ -191,7 +192,7 @@ impl Router {
         self.address
     }
 
-    /// What waits now.
+    /// What waits now, and which methods were guessed.
     #[must_use]
     pub fn status(&self) -> RouterStatus {
         self.waiting.status()

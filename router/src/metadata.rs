@@ -132,6 +132,16 @@ pub(super) fn check_size(headers: &HeaderMap) -> Result<(), Status> {
     Err(refusal::status(Code::ResourceExhausted, refusal::INVALID_CALL, what))
 }
 
+/// Refuses an empty id, as from an unset variable: all such writes would pass as retries of the first one.
+pub(super) fn check_request_id(headers: &HeaderMap) -> Result<(), Status> {
+    if headers.get_all(REQUEST_ID_KEY).iter().all(|id| !id.as_bytes().trim_ascii().is_empty()) {
+        return Ok(());
+    }
+    Err(refusal::invalid(format!(
+        "`{REQUEST_ID_KEY}` is empty, so the write was not applied: send a unique id, or leave the key out"
+    )))
+}
+
 pub(super) fn encoded(text: &str) -> HeaderValue {
     const UNSAFE: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
     let encoded = utf8_percent_encode(text, UNSAFE).to_string();

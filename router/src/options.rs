@@ -1,6 +1,6 @@
 //! The settings of the router: where it listens, and what it does with which calls.
 
-use super::{metadata::PATH_KEY, port::RouterPort};
+use super::{guess, metadata::PATH_KEY, port::RouterPort};
 use quorate::{
     Supervisor,
     config::ElectionStrategy,
@@ -36,11 +36,13 @@ pub struct RouterOptions {
     pub field: Option<FieldPath>,
     /// Whether the first write creates an unknown repository. One that the service refuses leaves none behind.
     pub create: bool,
-    /// Methods that only read, as `/package.Service/Method` with `*` for any text. Methods in no list are known by the first word
-    /// of their name: `Get`, `List` and the like read.
+    /// Methods that only read, as `/package.Service/Method` with `*` for any text.
     pub reads: Vec<String>,
     /// Methods that write.
     pub writes: Vec<String>,
+    /// Whether methods in neither list are classified by name: `Get…`, `List…` and the like read, unless they go on like
+    /// `GetOrCreate`. Default `true`; with `false` they all write.
+    pub guess_reads: bool,
     /// Idempotent unary methods, which the router retries when the outcome is unknown. In files also `idempotent`.
     #[serde(alias = "idempotent")]
     pub repeatable: Vec<String>,
@@ -58,6 +60,13 @@ pub struct RouterOptions {
     pub threads: Option<usize>,
 }
 
+/// How the router treats a method.
+pub(super) struct Classified {
+    pub(super) kind: Traffic,
+    /// Whether its name has decided that.
+    pub(super) is_guess: bool,
+}
+
 impl Default for RouterOptions {
     fn default() -> Self {
         Self {
@@ -71,6 +80,7 @@ impl Default for RouterOptions {
             create: false,
             reads: Vec::new(),
             writes: Vec::new(),
+            guess_reads: true,
             repeatable: Vec::new(),
             copies: None,
             hold: Duration::from_secs(10),
@@ -129,14 +139,17 @@ impl RouterOptions {
     }
 
     /// `None`: a health check or reflection, which no pattern can claim.
-    pub(super) fn kind(&self, path: &str) -> Option<Traffic> {
-        let guess = ByName.classify(path)?;
+    pub(super) fn classify(&self, path: &str) -> Option<Classified> {
+        let by_first_word = ByName.classify(path)?;
         Some(if is_listed(&self.writes, path) {
-            Traffic::Write
+            Classified { kind: Traffic::Write, is_guess: false }
         } else if is_listed(&self.reads, path) {
-            Traffic::Read
+            Classified { kind: Traffic::Read, is_guess: false }
+        } else if self.guess_reads && by_first_word == Traffic::Read {
+            Classified { kind: guess::by_later_words(path), is_guess: true }
         } else {
-            guess
+            // Always safe: a read that is replicated only costs more.
+            Classified { kind: Traffic::Write, is_guess: false }
         })
     }
 
@@ -254,7 +267,7 @@ mod tests {
             ("/grpc.examples.C/Transform", Some(Traffic::Write)),
             ("/grpc.health.v1.Health/Check", None),
         ] {
-            assert_eq!(options.kind(path), kind, "{path}");
+            assert_eq!(options.classify(path).map(|method| method.kind), kind, "{path}");
         }
     }
 

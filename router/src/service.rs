@@ -8,7 +8,7 @@ use super::{
     field,
     metadata::{self, PATH_KEY, REQUEST_ID_KEY, encoded},
     nodes::Nodes,
-    options::RouterOptions,
+    options::{Classified, RouterOptions},
     read::Read,
     read_quorum::Confirmations,
     reconcile::Reconciler,
@@ -128,14 +128,18 @@ impl Calls {
             return status.into_http();
         }
         let body = ReplayBody::new(body, self.buffered.clone());
-        let Some(kind) = self.options.kind(head.uri.path()) else {
+        let Some(Classified { kind, is_guess }) = self.options.classify(head.uri.path()) else {
             metadata::strip(&mut head.headers);
             return Box::pin(self.standard_call(head, body)).await.unwrap_or_else(Status::into_http);
         };
         let span = Span::server(head.uri.path(), &mut head.headers);
         let mut record = Record::new(self.supervisor.meter().clone(), span, kind);
-        let found =
-            async { Ok::<_, Status>((Attempts::new(&head.headers)?, self.target(&head, &body, deadline).await?)) };
+        let found = async {
+            if kind == Traffic::Write {
+                metadata::check_request_id(&head.headers)?;
+            }
+            Ok::<_, Status>((Attempts::new(&head.headers)?, self.target(&head, &body, deadline).await?))
+        };
         let (attempts, (target, path)) = match found.await {
             Ok(found) => found,
             Err(status) => {
@@ -143,6 +147,9 @@ impl Calls {
                 return status.into_http();
             }
         };
+        if is_guess {
+            self.waiting.guesses.record(head.uri.path(), kind);
+        }
         record.span.set("quorate.repository", path.as_str());
         metadata::strip(&mut head.headers);
         head.headers.insert(PATH_KEY, encoded(path.as_str()));

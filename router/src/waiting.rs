@@ -1,8 +1,11 @@
-//! The calls that wait for a primary or an up-to-date replica.
+//! The calls that wait for a primary or an up-to-date replica, and the router's status.
 
-use super::refusal::{self, TOO_MANY_WAIT};
+use super::{
+    guess::Guesses,
+    refusal::{self, TOO_MANY_WAIT},
+};
 use quorate::{
-    rules::election::Target,
+    rules::{election::Target, health::error_tracker::Traffic},
     telemetry::{Meter, metrics},
 };
 use serde::{Deserialize, Serialize};
@@ -20,7 +23,7 @@ const WAITING_MAX: usize = 4_096;
 /// Maximum number of repositories in a status.
 const LISTED_MAX: usize = 5;
 
-/// What waits in a router.
+/// What waits in a router, and which methods it has classified by their names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct RouterStatus {
@@ -30,12 +33,22 @@ pub struct RouterStatus {
     pub longest_ms: u64,
     /// The paths of their repositories, those with the most calls first, at most 5.
     pub repositories: Vec<String>,
+    /// Methods called since the router's start that count as reads only because of their names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guessed_reads: Vec<String>,
+    /// The same for methods that begin like a read and count as writes, such as `GetOrCreate`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guessed_writes: Vec<String>,
+    /// Whether these lists lack methods. Together they hold 100, of at most 200 bytes each.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub guesses_truncated: bool,
 }
 
-/// The calls that wait in one router.
+/// The calls that wait in one router, and what else its status shows.
 pub struct Waiting {
     calls: Mutex<Calls>,
     meter: Meter,
+    pub(super) guesses: Guesses,
 }
 
 #[derive(Default)]
@@ -53,7 +66,7 @@ struct Here {
 
 impl Waiting {
     pub(super) fn new(meter: Meter) -> Self {
-        Self { calls: Mutex::default(), meter }
+        Self { calls: Mutex::default(), meter, guesses: Guesses::default() }
     }
 
     fn calls(&self) -> MutexGuard<'_, Calls> {
@@ -73,6 +86,9 @@ impl Waiting {
             waiting: calls.total,
             longest_ms: calls.by_repository.values().map(|here| millis(here.since.elapsed())).max().unwrap_or(0),
             repositories: most.iter().take(LISTED_MAX).map(path).collect(),
+            guessed_reads: self.guesses.list(Traffic::Read),
+            guessed_writes: self.guesses.list(Traffic::Write),
+            guesses_truncated: self.guesses.is_truncated(),
         }
     }
 

@@ -52,6 +52,38 @@ async fn clients_cannot_set_the_keys_that_nodes_trust() {
 }
 
 #[actix::test]
+async fn a_write_with_an_empty_request_id_is_refused_and_reaches_no_node() {
+    let world = World::scripted(|_| {}, async |_| succeeds(b"")).await;
+    let client = RawClient::to(&world).await;
+    for id in ["", " "] {
+        let ended = client.call("Put", &[("quorate-request-id", id)], b"").await;
+        assert!(ended.status.message().contains("`quorate-request-id` is empty"), "{:?}", ended.status);
+        assert_eq!(ended.reason(), reason(Code::InvalidArgument, "INVALID_CALL"));
+    }
+    assert_eq!(world.seen(""), []);
+    assert_eq!(client.call("Get", &[("quorate-request-id", "")], b"").await.status.code(), Code::Ok);
+    drop(client);
+    world.end().await;
+}
+
+#[actix::test]
+async fn a_write_named_like_a_read_is_replicated_and_guesses_are_reported_or_off() {
+    for guesses in [true, false] {
+        let world = World::scripted(|options| options.guess_reads = guesses, async |_| succeeds(b"")).await;
+        let unlisted = if guesses { "read" } else { "write" };
+        for (method, kind) in [("CheckAndSet", "write"), ("GetOrder", unlisted), ("Put", "write"), ("Wait", "read")] {
+            let path = format!("/test.Blobs/{method}");
+            assert_eq!(RawClient::to(&world).await.call(&path, &[], b"").await.status.code(), Code::Ok);
+            assert_eq!(world.seen(method)[0].1["quorate-call"], kind, "{method}");
+        }
+        let status = world.router.status();
+        assert_eq!(status.guessed_reads, guesses.then_some("/test.Blobs/GetOrder").as_slice());
+        assert_eq!(status.guessed_writes, guesses.then_some("/test.Blobs/CheckAndSet").as_slice());
+        world.end().await;
+    }
+}
+
+#[actix::test]
 async fn reflection_shows_no_service_of_quorate_itself() {
     fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
         let mut field = Vec::new();

@@ -7,6 +7,7 @@ use crate::cli::{
 };
 use crate::daemon::load_checked;
 use quorate_server::{
+    RouterStatus,
     model::{
         Answer, AvailabilityCounts, Completeness, FullOverview, Level, Placement, Status, SupervisorState, Verdict,
     },
@@ -67,6 +68,7 @@ async fn check(client: &Client, printer: &Printer, config: Option<&Path>) -> Res
         }
     };
     checks.extend(of_cluster(&state.data).into_iter().chain(state.data.placement.as_ref().map(placement)));
+    checks.extend(state.data.router.as_ref().and_then(guessed_methods));
     let exit = if checks.iter().all(|check| check.ok) { Exit::Well } else { Exit::Wrong };
     let rows = rows(&checks);
     match printer.output {
@@ -149,7 +151,26 @@ fn redundancy(counts: Option<&AvailabilityCounts>) -> Finding {
     Finding { what: "redundancy", ok: lacking.unwrap_or(0) == 0, unknown: lacking.is_none(), detail }
 }
 
-/// Whether failed primaries are replaced. The status says why not.
+/// Only advice, because most guesses are right. `None`: the router reports none.
+fn guessed_methods(router: &RouterStatus) -> Option<Finding> {
+    let lists = [("reads", &router.guessed_reads), ("writes", &router.guessed_writes)];
+    let lists = lists.iter().filter(|(_, methods)| !methods.is_empty());
+    let mut parts: Vec<String> = lists.map(|(kind, methods)| format!("as {kind}: {}", methods.join(" "))).collect();
+    if router.guesses_truncated {
+        parts.push("some are not shown".to_owned());
+    }
+    if parts.is_empty() {
+        return None;
+    }
+    let advice = "A read that writes is not replicated: list each in `router.reads` or `router.writes`";
+    Some(Finding {
+        what: "guessed methods",
+        ok: true,
+        unknown: true,
+        detail: format!("{}. {advice}", parts.join("; ")),
+    })
+}
+
 /// Advice is no failure: an upgrade must not turn a cluster's check red.
 fn placement(of: &Placement) -> Finding {
     let advice = "dead nodes are not rebuilt. Recommended: `quorate settings rebuild=true`";
@@ -158,6 +179,7 @@ fn placement(of: &Placement) -> Finding {
     Finding { what: "placement", ok: of.stuck.is_empty(), unknown: false, detail }
 }
 
+/// Whether failed primaries are replaced. The status says why not.
 fn failover(status: &Status) -> (bool, String) {
     let why = status.problems.iter().find(|problem| problem.text.starts_with("Automatic failover"));
     let off = || why.map_or_else(|| "off".to_owned(), |problem| problem.text.clone());
@@ -195,6 +217,21 @@ fn named(nodes: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn guessed_methods_are_listed_without_failing_the_check() {
+        let shown = |router: &RouterStatus| guessed_methods(router).map(|finding| rows(&[finding]).rows[0].join(": "));
+        let of_former_release = r#"{"waiting": 0, "longest_ms": 0, "repositories": []}"#;
+        let mut router: RouterStatus = serde_json::from_str(of_former_release).unwrap();
+        assert_eq!(shown(&router), None);
+
+        router.guessed_reads = vec!["/a.B/Get".to_owned(), "/a.B/List".to_owned()];
+        router.guessed_writes = vec!["/a.B/GetOrAdd".to_owned()];
+        router.guesses_truncated = true;
+        let expected =
+            "guessed methods: unknown: as reads: /a.B/Get /a.B/List; as writes: /a.B/GetOrAdd; some are not shown.";
+        assert!(shown(&router).unwrap().starts_with(expected), "{:?}", shown(&router));
+    }
 
     #[test]
     fn the_backup_is_unknown_without_records_of_nodes() {
