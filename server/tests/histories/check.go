@@ -45,6 +45,8 @@ func check(ops []*op, journal []int) (found []violation) {
 			report(o.Outcome+" but applied", o)
 		case applied > 0 && applied < len(o.Values):
 			report("applied in part", o)
+		case o.Outcome == ok && !o.showsState():
+			history = append(history, porcupine.Operation{Input: o, Output: positions[o.Values[0]], Call: int64(o.Call), Return: int64(o.Return)})
 		case o.isAnswered():
 			history = append(history, porcupine.Operation{Input: o, Call: int64(o.Call), Return: int64(o.Return)})
 		case applied > 0:
@@ -71,7 +73,7 @@ var model = porcupine.Model{
 	Step: func(before, input, position any) (bool, any) {
 		s, o := before.(state), input.(*op)
 		fits := o.Found == s
-		if o.Outcome == unknown {
+		if !o.showsState() {
 			fits = position == s.Length
 		}
 		if o.Method == swap && o.Old != s.Register {

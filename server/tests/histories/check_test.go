@@ -18,6 +18,11 @@ func TestTheCheckerFindsEachAnomalyAndNoOther(t *testing.T) {
 		o.Old = old
 		return o
 	}
+	quietly := func(at time.Duration, values []int) *op {
+		o := call(at, appendTo, ok, values)
+		o.Repository = quiet
+		return o
+	}
 	for name, c := range map[string]struct {
 		ops     []*op
 		journal []int
@@ -28,6 +33,8 @@ func TestTheCheckerFindsEachAnomalyAndNoOther(t *testing.T) {
 		"an unknown write, never":    {[]*op{call(0, appendTo, unknown, one), call(10, get, ok, nil)}, nil, ""},
 		"a swap":                     {[]*op{first, swapped(ok, 0)}, both, ""},
 		"a mismatch":                 {[]*op{first, swapped(rejected, 7)}, one, ""},
+		"empty responses":            {[]*op{quietly(0, one), quietly(10, two)}, both, ""},
+		"empty ones out of order":    {[]*op{quietly(0, one), quietly(10, two)}, []int{2, 1}, "not linearizable"},
 		"a lost write":               {[]*op{first}, nil, "lost"},
 		"a repeated write":           {[]*op{first}, []int{1, 1}, "applied twice"},
 		"a foreign value":            {[]*op{first}, both, "never written"},
@@ -50,6 +57,25 @@ func TestTheCheckerFindsEachAnomalyAndNoOther(t *testing.T) {
 		}
 		if got != c.want {
 			t.Errorf("%s: got %v, want %q", name, found, c.want)
+		}
+	}
+}
+
+func TestTheAuditFindsAnEntryThatRanOnDifferentData(t *testing.T) {
+	run := func(node, seed string, found ...int) event {
+		return event{Kind: executed, Node: node, Value: 2, Seed: seed, Found: state{}.with(found...)}
+	}
+	for name, c := range map[string]struct {
+		second event
+		want   int
+	}{
+		"a replica":                    {run("g2", "7", 1), 0},
+		"a retry at another primary":   {run("g2", "8", 1, 3), 0},
+		"a replica that lacks a write": {run("g2", "7"), 1},
+		"a second execution":           {run("g1", "7", 1, 2), 1},
+	} {
+		if found := checkExecutions([]event{run("g1", "7", 1), c.second}); len(found) != c.want {
+			t.Errorf("%s: got %v, want %d", name, found, c.want)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -52,13 +53,15 @@ type op struct {
 	Found              state
 	Reason, Error      string
 
-	padding int
-	abandon bool
-	reply   reply
+	metadata []string // further keys and values
+	padding  int
+	abandon  bool
+	reply    reply
 }
 
 func (o *op) isWrite() bool    { return len(o.Values) > 0 }
 func (o *op) isAnswered() bool { return o.Outcome == ok || o.Outcome == rejected }
+func (o *op) showsState() bool { return o.isAnswered() && !(o.isWrite() && o.Repository == quiet) }
 
 func (o *op) String() string {
 	result := fmt.Sprintf("%+v", o.Found)
@@ -136,13 +139,15 @@ type view struct {
 	state
 	primary string
 	written time.Duration // when the last acknowledged write began
+	value   int           // the last value of that write
 }
 
 type clients struct {
 	conns   map[string]*grpc.ClientConn
 	values  atomic.Int64
 	stopped atomic.Bool
-	isCalm  atomic.Bool // only one client of each repository makes calls
+	isCalm  atomic.Bool  // only one client of each repository makes calls
+	avoided atomic.Value // the router that a load balancer has taken out
 	running sync.WaitGroup
 
 	mu      sync.Mutex
@@ -152,7 +157,8 @@ type clients struct {
 }
 
 // startClients starts three clients for each repository and router: one reads, one writes with retries, and one writes without.
-func startClients(seed uint64, history io.Writer) *clients {
+// Without `mayRetry` none retries, so that each failed attempt is a failed call.
+func startClients(seed uint64, mayRetry bool, history io.Writer) *clients {
 	c := &clients{conns: map[string]*grpc.ClientConn{}, views: map[string]view{}, history: history}
 	for _, router := range supervisors {
 		conn, err := grpc.NewClient("passthrough:///"+addressOf(router)+":"+routerPort,
@@ -174,7 +180,7 @@ func startClients(seed uint64, history io.Writer) *clients {
 					if c.isCalm.Load() && i != 2*len(supervisors) {
 						continue
 					}
-					c.do(c.choose(path, kind == 0, random), i, kind == 1, random)
+					c.do(c.choose(path, kind == 0, random), i, mayRetry && kind == 1, random)
 					// A slow cluster gets fewer calls.
 					time.Sleep(time.Duration(random.Float64() * float64(min(4*(now()-began), 2*time.Second))))
 				}
@@ -191,7 +197,8 @@ func (c *clients) choose(path string, isRead bool, random *rand.Rand) *op {
 		o.Method, values = list, 0
 	case isRead:
 		o.Method, values = get, 0
-	case dice < 8:
+	// A swap that fails on one replica only would show its state, too.
+	case dice < 8, dice < 17 && path == quiet:
 		o.Method = appendTo
 	case dice < 17:
 		o.Method, o.Old = swap, c.view(path).Register
@@ -216,7 +223,10 @@ func (c *clients) do(o *op, router int, retries bool, random *rand.Rand) {
 	}
 	o.Call = now()
 	for i := 0; i < len(limits) && !o.isAnswered(); i++ {
-		ctx, name := context.Background(), supervisors[(router+i)%len(supervisors)]
+		ctx := metadata.AppendToOutgoingContext(context.Background(), o.metadata...)
+		avoided, _ := c.avoided.Load().(string)
+		routers := except(supervisors, avoided)
+		name := routers[(router+i)%len(routers)]
 		if retries {
 			ctx = metadata.AppendToOutgoingContext(ctx, "quorate-request-id", strconv.Itoa(o.Values[0]))
 		}
@@ -231,12 +241,12 @@ func (c *clients) do(o *op, router int, retries bool, random *rand.Rand) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	v := c.views[o.Repository]
-	if o.isAnswered() && o.Found.Length >= v.Length {
+	if o.showsState() && o.Found.Length >= v.Length {
 		v.state = o.Found
 	}
-	if o.Outcome == ok && o.isWrite() {
-		v.written = max(v.written, o.Call)
-	} else if o.Outcome == ok {
+	if o.Outcome == ok && o.isWrite() && o.Call > v.written {
+		v.written, v.value = o.Call, o.Values[len(o.Values)-1]
+	} else if o.Outcome == ok && slices.Contains(nodes, o.reply.Node) {
 		v.primary = o.reply.Node
 	}
 	o.reply = reply{}
@@ -250,6 +260,18 @@ func (c *clients) view(path string) view {
 	return c.views[path]
 }
 
+// awaitWrites waits until each of the repositories has acknowledged a new write.
+func (c *clients) awaitWrites(paths ...string) {
+	began := now()
+	for _, path := range paths {
+		mustAwait(path+" takes a write", func() bool { return c.view(path).written > began })
+	}
+}
+
+func (c *clients) newAppend(path string, metadata ...string) *op {
+	return &op{Repository: path, Method: appendTo, Values: []int{int(c.values.Add(1))}, metadata: metadata}
+}
+
 // stop lets the calls in progress end.
 func (c *clients) stop() {
 	c.stopped.Store(true)
@@ -261,7 +283,7 @@ func (c *clients) finalRead(path string) ([]int, error) {
 	var o *op
 	for i, router := range supervisors {
 		if !await(patience, func() bool {
-			o = &op{Repository: path, Method: appendTo, Values: []int{int(c.values.Add(1))}}
+			o = c.newAppend(path)
 			c.do(o, i, false, nil)
 			return o.Outcome == ok
 		}) {

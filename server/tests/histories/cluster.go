@@ -1,6 +1,6 @@
 package main
 
-// Three nodes, three supervisors and PostgreSQL, each in a network namespace on one bridge. `test` starts this program in namespaces of
+// Three nodes, three supervisors and PostgreSQL, each in a network namespace on one bridge. `run` starts this program in namespaces of
 // its own, so every process that it sees is its own, and all end with it.
 
 import (
@@ -23,11 +23,14 @@ var (
 	nodes        = []string{"g1", "g2", "g3"}
 	supervisors  = []string{"s1", "s2", "s3"}
 	hosts        = slices.Concat(nodes, supervisors, []string{database})
-	repositories = []string{"a", "b"}
+	repositories = []string{"telling", quiet}
+	machines     = append(slices.Clone(hosts), clone)
 )
 
 const (
 	database = "db"
+	// A spare machine, on which a copy of a node can run.
+	clone = "clone"
 	// The other sidecars start their service. This node's runs apart, and its sidecar outlives it.
 	apart, apartService = "g3", "g3-service"
 
@@ -35,7 +38,9 @@ const (
 	token                              = "the-token-of-the-nodes-in-this-test"
 )
 
-func addressOf(host string) string { return fmt.Sprintf("10.231.0.%d", 11+slices.Index(hosts, host)) }
+func addressOf(host string) string {
+	return fmt.Sprintf("10.231.0.%d", 11+slices.Index(machines, host))
+}
 
 func except(all []string, some ...string) []string {
 	return slices.DeleteFunc(slices.Clone(all), func(one string) bool { return slices.Contains(some, one) })
@@ -47,11 +52,24 @@ type process struct {
 	hasExited chan struct{}
 }
 
+func (p *process) isRunning() bool {
+	select {
+	case <-p.hasExited:
+		return false
+	default:
+		return true
+	}
+}
+
 type cluster struct {
-	program, folder, postgres string
-	namespaces                map[string]string // by host: the id of a process in it
-	processes                 sync.Map          // by name
-	tables                    atomic.Int64
+	folder, postgres string
+	programs         map[string]string // by host: its quorate
+	hasVolumes       bool              // each node has a file system of its own
+	// serviceOf returns the command of a node's service, and the flags that tell the sidecar about it.
+	serviceOf  func(node string) (command, flags []string)
+	namespaces map[string]string // by host: the id of a process in it
+	processes  sync.Map          // by name
+	tables     atomic.Int64
 }
 
 func (c *cluster) path(name ...string) string { return filepath.Join(c.folder, filepath.Join(name...)) }
@@ -74,9 +92,9 @@ func mustRun(cmd *exec.Cmd, input string) {
 
 // connect makes the network. The clients are on the bridge.
 func (c *cluster) connect() {
-	mustRun(exec.Command("ip", "-batch", "-"), "link add name hub type bridge\naddress add 10.231.0.1/24 dev hub\nlink set hub up\n")
+	mustRun(exec.Command("ip", "-batch", "-"), "link add name hub type bridge\naddress add 10.231.0.1/24 dev hub\nlink set hub up\nlink set lo up\n")
 	c.namespaces = map[string]string{}
-	for _, host := range hosts {
+	for _, host := range machines {
 		holder := exec.Command("sleep", "infinity")
 		holder.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 		must(holder.Start())
@@ -136,11 +154,9 @@ func (c *cluster) start(host string) {
 		// Shared memory of System V ends with the namespace.
 		c.spawn(host, c.asPostgres("postgres", "-h", addressOf(host), "-p", databasePort, "-k", "", "-c", "dynamic_shared_memory_type=sysv"))
 	case slices.Contains(supervisors, host):
-		c.spawn(host, c.inside(host, c.program, "serve", "--config", c.path(host+".toml")))
+		c.spawn(host, c.inside(host, c.programs[host], "serve", "--config", c.path(host+".toml")))
 	default:
-		must(os.MkdirAll(c.path(host), 0o700))
-		sidecar := []string{c.program, "sidecar", "--name", host, "--listen", addressOf(host) + ":" + nodePort, "--node-token-file", c.path("token"),
-			"--data", c.path(host, "quorate"), "--service", "unix://" + c.path(host+".sock")}
+		sidecar := c.sidecar(host, host)
 		if host == apart {
 			c.spawn(host, c.inside(host, sidecar...))
 			sidecar = nil
@@ -149,10 +165,25 @@ func (c *cluster) start(host string) {
 	}
 }
 
+// sidecar returns the command of a sidecar, which sees the boot id of its host.
+func (c *cluster) sidecar(host, name string) []string {
+	_, flags := c.serviceOf(host)
+	return append([]string{
+		"unshare", "--mount", "--propagation=slave", "sh", "-ec", `mount --bind "$0" /proc/sys/kernel/random/boot_id; exec "$@"`, c.path(host + ".boot"),
+		c.programs[host], "sidecar", "--name", name, "--listen", addressOf(host) + ":" + nodePort, "--node-token-file", c.path("token"),
+		"--data", c.path(host, "quorate"), "--log-size", "512",
+	}, flags...)
+}
+
+// journals is the service of service.go.
+func (c *cluster) journals(node string) (command, flags []string) {
+	return []string{os.Args[0], "serve", c.path(node)}, []string{"--service", "unix://" + c.path(node+".sock")}
+}
+
 // startService starts a node's service, through the sidecar if that is given.
 func (c *cluster) startService(node string, sidecar []string) {
 	must(os.RemoveAll(c.path(node + ".pid")))
-	service := []string{os.Args[0], "serve", c.path(node)}
+	service, _ := c.serviceOf(node)
 	if sidecar == nil {
 		c.spawn(apartService, c.inside(node, service...))
 	} else {
@@ -173,11 +204,12 @@ func (c *cluster) service(node string) (id int) {
 	return id
 }
 
-// end sends a signal to a process, or to the one that it depends on, and waits for its end.
-func (c *cluster) end(name string, target int, signal syscall.Signal) {
+// end sends a signal to a process, and waits for its end.
+func (c *cluster) end(name string, signal syscall.Signal) {
 	p := c.process(name)
 	p.isDoomed.Store(true)
-	must(syscall.Kill(target, signal))
+	// It fails only if the process has ended already.
+	_ = p.cmd.Process.Signal(signal)
 	for late := time.After(patience); ; {
 		select {
 		case <-p.hasExited:
@@ -185,7 +217,7 @@ func (c *cluster) end(name string, target int, signal syscall.Signal) {
 		case <-time.After(time.Second):
 			// A process in the background ignores SIGINT until it has installed its handler.
 			if signal == syscall.SIGINT {
-				_ = syscall.Kill(target, signal)
+				_ = p.cmd.Process.Signal(signal)
 			}
 		case <-late:
 			must(fmt.Errorf("%s still runs after the signal %q", name, signal))
@@ -197,39 +229,87 @@ func (c *cluster) id(name string) int { return c.process(name).cmd.Process.Pid }
 
 // stop ends the processes of a host.
 func (c *cluster) stop(host string, signal syscall.Signal) {
-	c.end(host, c.id(host), signal)
+	c.end(host, signal)
 	if host == apart {
-		c.end(apartService, c.id(apartService), signal)
+		c.end(apartService, signal)
 	}
 	if slices.Contains(nodes, host) && !await(patience, func() bool { return syscall.Kill(c.service(host), 0) != nil }) {
 		must(fmt.Errorf("the service of %s has outlived its sidecar", host))
 	}
 }
 
+// endService ends a node's service. A sidecar that has started it may exit, or start it again.
+func (c *cluster) endService(node string, signal syscall.Signal) (restart func()) {
+	if node == apart {
+		c.end(apartService, signal)
+		return func() { c.startService(node, nil) }
+	}
+	sidecar, service := c.process(node), c.service(node)
+	sidecar.isDoomed.Store(true)
+	must(syscall.Kill(service, signal))
+	mustAwait(node+" notices the end of its service", func() bool { return !sidecar.isRunning() || c.service(node) != service })
+	return func() {
+		sidecar.isDoomed.Store(false)
+		if !sidecar.isRunning() {
+			c.start(node)
+		}
+	}
+}
+
 // quorate runs a command, and returns what it printed.
 func (c *cluster) quorate(words ...string) (string, error) {
+	return c.quorateAt(c.path("s1.sock")+","+c.path("s2.sock")+","+c.path("s3.sock"), words...)
+}
+
+func (c *cluster) quorateAt(sockets string, words ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	sockets := c.path("s1.sock") + "," + c.path("s2.sock") + "," + c.path("s3.sock")
-	cmd := exec.CommandContext(ctx, c.program, append([]string{"--server", sockets}, words...)...)
+	cmd := exec.CommandContext(ctx, c.programs[supervisors[0]], append([]string{"--server", sockets}, words...)...)
 	cmd.Env = []string{}
 	text, err := cmd.CombinedOutput()
 	return strings.TrimSpace(string(text)), err
 }
 
-// whole counts the repositories whose replicas quorate calls all healthy and up to date.
-func (c *cluster) whole() (count int) {
+// A record is what quorate says about a repository.
+type record struct {
+	Path, Primary string
+	Healthy       []string
+	UpToDate      []string `json:"up_to_date"`
+}
+
+func (r record) isWhole() bool { return len(r.Healthy) == len(nodes) && len(r.UpToDate) == len(nodes) }
+
+// records returns all repositories by path, or none if no supervisor responds.
+func (c *cluster) records() map[string]record {
 	text, _ := c.quorate("repo", "list", "-o", "jsonl")
+	records := map[string]record{}
 	for line := range strings.Lines(text) {
-		var record struct {
-			Healthy  []string
-			UpToDate []string `json:"up_to_date"`
-		}
-		if json.Unmarshal([]byte(line), &record) == nil && len(record.Healthy) == len(nodes) && len(record.UpToDate) == len(nodes) {
-			count++
+		var r record
+		if json.Unmarshal([]byte(line), &r) == nil {
+			records[r.Path] = r
 		}
 	}
-	return count
+	return records
+}
+
+// operate repeats an operation until it succeeds, or a repository shows its effect.
+func (c *cluster) operate(isDone func() bool, words ...string) {
+	var said string
+	if !await(patience, func() bool {
+		var err error
+		said, err = c.quorate(append(words, "--reason", "test", "--yes")...)
+		return err == nil || isDone()
+	}) {
+		must(fmt.Errorf("%v has failed: %s", words, said))
+	}
+}
+
+func (c *cluster) add(path string) {
+	c.operate(func() bool { return c.records()[path].Path == path }, "repo", "add", path)
+}
+
+func (c *cluster) switchover(path, node string) {
+	c.operate(func() bool { return c.records()[path].Primary == node }, "switchover", path, "--to", node)
 }
 
 const configuration = `name = %q
@@ -245,31 +325,24 @@ router = { listen = %q, plaintext = true }
 name = "default"
 `
 
+// configure writes the supervisors' files, with the address of one of these hosts for each node.
+func (c *cluster) configure(at []string) {
+	for _, host := range supervisors {
+		text := fmt.Sprintf(configuration, host, addressOf(database)+":"+databasePort, c.path(host+".sock"), addressOf(host)+":"+routerPort)
+		for i, node := range nodes {
+			text += fmt.Sprintf("[[virtual_storage.node]]\nstorage = %q\naddress = \"tcp://%s:%s\"\ntoken = %q\n", node, addressOf(at[i]), nodePort, token)
+		}
+		must(os.WriteFile(c.path(host+".toml"), []byte(text), 0o600))
+	}
+}
+
 func (c *cluster) boot() {
+	c.prepareDisks()
 	c.connect()
 	must(os.WriteFile(c.path("token"), []byte(token), 0o600))
 	mustRun(exec.Command("install", "-d", "-m", "700", "-o", "postgres", c.path(database)), "")
 	mustRun(c.asPostgres("initdb", "--no-sync", "-A", "trust", "-E", "UTF8", "--locale=C", "-U", "postgres"), "")
 	must(os.WriteFile(c.path(database, "pg_hba.conf"), []byte("host all all samenet trust\n"), 0o600))
-	for _, host := range supervisors {
-		text := fmt.Sprintf(configuration, host, addressOf(database)+":"+databasePort, c.path(host+".sock"), addressOf(host)+":"+routerPort)
-		for _, node := range nodes {
-			text += fmt.Sprintf("[[virtual_storage.node]]\nstorage = %q\naddress = \"tcp://%s:%s\"\ntoken = %q\n", node, addressOf(node), nodePort, token)
-		}
-		must(os.WriteFile(c.path(host+".toml"), []byte(text), 0o600))
-	}
+	c.configure(nodes)
 	each(hosts, c.start)
-	for _, path := range repositories {
-		var said string
-		if !await(patience, func() bool {
-			if _, err := c.quorate("explain", path); err == nil {
-				return true
-			}
-			var err error
-			said, err = c.quorate("repo", "add", path, "--reason", "test", "--yes")
-			return err == nil
-		}) {
-			must(fmt.Errorf("the cluster has not started: %s", said))
-		}
-	}
 }

@@ -1,4 +1,4 @@
-// Histories tests sidecars from outside: it records what clients see while hosts and links fail, and checks that history. `test` starts it.
+// Histories tests sidecars from outside: it records what clients see while hosts and links fail, and checks that history. `run` starts it.
 package main
 
 import (
@@ -70,6 +70,12 @@ func await(limit time.Duration, is func() bool) bool {
 	return true
 }
 
+func mustAwait(what string, is func() bool) {
+	if !await(patience, is) {
+		must(fmt.Errorf("waited for %v in vain until %s", patience, what))
+	}
+}
+
 // each does something for several hosts at once.
 func each(hosts []string, do func(host string)) {
 	var all sync.WaitGroup
@@ -79,52 +85,90 @@ func each(hosts []string, do func(host string)) {
 	all.Wait()
 }
 
+var (
+	program   = flag.String("program", "", "quorate")
+	seed      = flag.Uint64("seed", 1, "selects faults and calls")
+	hasDigest = flag.Bool("digest", true, "whether the service has a digest")
+	seconds   = flag.Uint("seconds", 60, "how long faults begin")
+	names     = flag.String("faults", "", "names with commas between them, instead of the default ones")
+)
+
 func main() {
 	if len(os.Args) == 3 && os.Args[1] == "serve" {
-		log.Fatal(serve(os.Args[2]))
+		must(serve(os.Args[2]))
+		return
 	}
-	if len(os.Args) < 2 || os.Args[1] != "run" || os.Getppid() != 1 {
-		log.Fatal("start it with `test`, which gives it namespaces of its own")
+	tests := map[string]func(*cluster){"faults": testFaults, "upgrade": testUpgrade, "libraries": testLibrary}
+	if len(os.Args) < 2 || tests[os.Args[1]] == nil || os.Getppid() != 1 {
+		log.Fatal("start it with `run`, which gives it namespaces of its own")
 	}
-	c := new(cluster)
-	flag.StringVar(&c.program, "program", "", "quorate")
+	c := &cluster{programs: map[string]string{}}
 	flag.StringVar(&c.folder, "folder", "", "an empty folder")
 	flag.StringVar(&c.postgres, "postgres", "", "the folder of PostgreSQL's programs")
-	seconds, seed := flag.Uint("seconds", 60, "how long faults begin"), flag.Uint64("seed", 1, "selects faults and calls")
-	names := flag.String("faults", "", "names with commas between them, instead of all faults")
 	must(flag.CommandLine.Parse(os.Args[2:]))
+	for _, host := range machines {
+		c.programs[host] = *program
+	}
 	logs = c.path("logs")
 	must(os.Mkdir(logs, 0o755))
 	log.SetFlags(0)
 	log.SetOutput(io.MultiWriter(os.Stdout, create("schedule.txt")))
+	tests[os.Args[1]](c)
+}
 
-	n := &nemesis{cluster: c, random: rand.New(rand.NewPCG(*seed, 0)), chosen: chooseFaults(*names)}
-	c.boot()
-	n.clients = startClients(*seed, create("history.txt"))
+func testFaults(c *cluster) {
+	var impossible []string
+	if c.hasVolumes = c.canMountImages(); !c.hasVolumes {
+		impossible = append(impossible, needingVolumes...)
+	}
+	if !*hasDigest {
+		impossible = append(impossible, needingDigest...)
+	}
+	n := &nemesis{cluster: c, random: rand.New(rand.NewPCG(*seed, 0)), chosen: chooseFaults(*names, impossible)}
+	found := n.underLoad(func() { n.run(time.Duration(*seconds) * time.Second) })
+	conclude(fmt.Sprintf("seed %d, %d faults", *seed, n.count), found)
+}
+
+// underLoad starts the cluster and its clients, disturbs them, and checks the history and the disks.
+func (n *nemesis) underLoad(disturb func()) []violation {
+	n.serviceOf = n.journals
+	if !*hasDigest {
+		each(append([]string{clone}, nodes...), func(host string) { n.disk(host).set(noDigest) })
+	}
+	n.boot()
+	for _, path := range repositories {
+		n.add(path)
+	}
+	hasFaults := len(n.chosen) > 0
+	n.clients = startClients(*seed, hasFaults, create("history.txt"))
 	n.mustRecover()
 	begin := now()
-	n.run(time.Duration(*seconds) * time.Second)
+	disturb()
 	n.mustRecover()
 	end := now()
 	n.clients.stop()
 
-	found := c.panics()
+	found := slices.Concat(n.panics(), checkExecutions(n.events()))
 	for _, path := range repositories {
 		journal, err := n.clients.finalRead(path)
 		must(err)
 		ops := slices.DeleteFunc(slices.Clone(n.clients.ops), func(o *op) bool { return o.Repository != path })
-		found = slices.Concat(found, c.compareDisks(path, journal), check(ops, journal))
+		found = slices.Concat(found, n.compareDisks(path, journal), check(ops, journal))
 		gap, from := longestGap(ops, begin, end)
 		log.Printf("longest gap without writes to %s: %.1f s, from %s", path, gap.Seconds(), clock(from))
 	}
 	summarize(n.clients.ops)
+	return found
+}
+
+func conclude(run string, found []violation) {
 	for _, v := range found[:min(len(found), 20)] {
 		log.Printf("%s: %s", v.kind, v.text)
 	}
 	if len(found) > 0 {
-		must(fmt.Errorf("seed %d, %d faults, %d violations", *seed, n.count, len(found)))
+		must(fmt.Errorf("%s, %d violations", run, len(found)))
 	}
-	log.Printf("passed: seed %d, %d faults", *seed, n.count)
+	log.Printf("passed: %s", run)
 }
 
 // compareDisks demands that all replicas become equal, and have the journal.
@@ -132,9 +176,9 @@ func (c *cluster) compareDisks(path string, journal []int) []violation {
 	var problem error
 	if await(patience, func() bool {
 		problem = nil
-		first, _ := disk(c.path(nodes[0])).load(path)
+		first, _ := c.disk(nodes[0]).load(path)
 		for _, node := range nodes {
-			if r, err := disk(c.path(node)).load(path); !slices.Equal(r.Journal, journal) || !bytes.Equal(encode(r), encode(first)) {
+			if r, err := c.disk(node).load(path); !slices.Equal(r.Journal, journal) || !bytes.Equal(encode(r), encode(first)) {
 				problem = errors.Join(problem, err, fmt.Errorf("%s of %s is %+v with the stamp %x", node, path, r.state(), r.Stamp))
 			}
 		}
@@ -149,7 +193,7 @@ func (c *cluster) panics() (found []violation) {
 	for _, host := range except(hosts, database) {
 		text, err := os.ReadFile(filepath.Join(logs, host+".log"))
 		must(err)
-		if at := bytes.Index(text, []byte("panicked")); at >= 0 {
+		if at := bytes.Index(text, []byte("panicked at")); at >= 0 {
 			found = append(found, violation{"panic", fmt.Sprintf("%s: %.300s", host, text[at:])})
 		}
 	}

@@ -15,11 +15,13 @@ import (
 	"net"
 	"net/url"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"google.golang.org/grpc"
@@ -31,7 +33,10 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// The methods. Each reports the state that it found, and no write is idempotent.
+// quiet is the repository whose writes have empty responses. Sidecars repair a replica whose response differs, which would hide damage.
+const quiet = "quiet"
+
+// The methods. Each reports the state that it found, except writes to the quiet repository. No write is idempotent.
 const (
 	get      = "Get"
 	list     = "List"   // streams the journal
@@ -106,7 +111,7 @@ func receiveAll[T any](s stream) (all []T, err error) {
 		} else if err != nil {
 			return nil, err
 		}
-		if err := json.Unmarshal(message.Value, &one); err != nil {
+		if err := json.Unmarshal(message.Value, &one); err != nil && len(message.Value) > 0 {
 			return nil, status.Error(codes.DataLoss, err.Error())
 		}
 		all = append(all, one)
@@ -128,20 +133,30 @@ func (d disk) load(path string) (r repository, err error) {
 	return r, err
 }
 
-// store needs no fsync, because no fault loses the page cache. Its pauses let faults fall before and after the commit.
+func fsync(name string) error {
+	file, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Sync(), file.Close())
+}
+
+// store is atomic and durable. Its pauses let faults fall before and after the commit.
 func (d disk) store(ctx context.Context, path string, content []byte) error {
 	time.Sleep(rand.N(2 * time.Millisecond))
-	if err := errors.Join(os.WriteFile(d.file(path)+".new", content, 0o600), ctx.Err()); err != nil {
+	temporary := d.file(path) + ".new"
+	if err := errors.Join(os.WriteFile(temporary, content, 0o600), fsync(temporary), ctx.Err()); err != nil {
 		return err
 	}
 	defer time.Sleep(rand.N(2 * time.Millisecond))
-	return os.Rename(d.file(path)+".new", d.file(path))
+	return errors.Join(os.Rename(temporary, d.file(path)), fsync(string(d)))
 }
 
 type service struct {
 	name string
 	disk
-	locks sync.Map // by path. Reads take none, so they see a write before it has returned.
+	stopping context.Context // ends at SIGTERM
+	locks    sync.Map        // by path. Reads take none, so they see a write before it has returned.
 }
 
 func (s *service) lock(path string) (unlock func()) {
@@ -156,6 +171,9 @@ func header(call grpc.ServerStream, key string) string {
 
 func (s *service) handle(_ any, call grpc.ServerStream) error {
 	method, _ := grpc.MethodFromServerStream(call)
+	if method == snapshots+"Digest" && s.isSet(noDigest) {
+		return status.Error(codes.Unimplemented, method)
+	}
 	switch method {
 	case methods + get, methods + list:
 		return s.read(call, method == methods+list)
@@ -198,6 +216,10 @@ func (s *service) write(call grpc.ServerStream, isSwap bool) error {
 		return err
 	}
 	found := r.state()
+	// After an ignored import the replica is known to differ. It only must not count as up to date.
+	if len(requests) > 0 && !s.isSet(hasIgnoredImport+path) {
+		s.audit(event{Kind: executed, Repository: path, Value: requests[0].Value, Seed: header(call, "quorate-seed"), Found: found})
+	}
 	for _, in := range requests {
 		if isSwap && in.Old != r.Register {
 			return status.Error(codes.FailedPrecondition, mismatch+string(encode(found)))
@@ -208,8 +230,11 @@ func (s *service) write(call grpc.ServerStream, isSwap bool) error {
 	}
 	stamp := sha256.Sum256(fmt.Append(r.Stamp, header(call, "quorate-time"), header(call, "quorate-seed")))
 	r.Stamp = stamp[:]
-	if err := s.store(call.Context(), path, encode(r)); err != nil {
+	if err := s.commit(call.Context(), path, encode(r)); err != nil {
 		return err
+	}
+	if path == quiet {
+		return call.SendMsg(new(emptypb.Empty))
 	}
 	return send(call, reply{Found: found})
 }
@@ -234,6 +259,7 @@ func (s *service) snapshot(call grpc.ServerStream, method string) error {
 		}
 		return call.SendMsg(new(emptypb.Empty))
 	}
+	s.audit(event{Kind: exported, Repository: path.Value})
 	// Slowly, so that writes and faults fall into the transfer.
 	content := encode(r)
 	for piece := range slices.Chunk(content, len(content)/4+1) {
@@ -266,15 +292,27 @@ func (s *service) importSnapshot(call grpc.ServerStream) error {
 		}
 	}
 	defer s.lock(path.Value)()
+	if s.isSet(ignoresImports) {
+		s.set(hasIgnoredImport + path.Value)
+		return call.SendMsg(new(emptypb.Empty))
+	}
 	if err := s.store(call.Context(), path.Value, content); err != nil {
 		return err
 	}
+	s.unset(hasIgnoredImport + path.Value)
+	s.audit(event{Kind: imported, Repository: path.Value})
 	return call.SendMsg(new(emptypb.Empty))
 }
 
 // serve runs the service of a node, whose folder has that node's name, until a signal ends it.
 func serve(folder string) error {
-	s := &service{name: filepath.Base(folder), disk: disk(folder)}
+	stopping, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer cancel()
+	s := &service{name: filepath.Base(folder), disk: disk(folder), stopping: stopping}
+	// The last process may have been killed between a rename and its fsync.
+	if err := fsync(folder); err != nil {
+		return err
+	}
 	_ = os.Remove(folder + ".sock")
 	listener, err := net.Listen("unix", folder+".sock")
 	if err != nil {
@@ -283,5 +321,10 @@ func serve(folder string) error {
 	if err := os.WriteFile(folder+".pid", []byte(strconv.Itoa(os.Getpid())), 0o600); err != nil {
 		return err
 	}
-	return grpc.NewServer(grpc.UnknownServiceHandler(s.handle)).Serve(listener)
+	server := grpc.NewServer(grpc.UnknownServiceHandler(s.handle), grpc.WaitForHandlers(true))
+	context.AfterFunc(stopping, func() {
+		time.AfterFunc(grace, server.Stop)
+		server.GracefulStop()
+	})
+	return server.Serve(listener)
 }

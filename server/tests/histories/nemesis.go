@@ -1,0 +1,183 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// A nemesis inflicts faults in rounds, in which up to three overlap.
+type nemesis struct {
+	*cluster
+	clients *clients
+	random  *rand.Rand
+	chosen  []fault
+	deck    []fault // so that each fault comes once before any comes again
+	count   int
+	cloned  string // the node whose address is that of the clone
+}
+
+func (f fault) isIn(names []string) bool { return slices.Contains(names, f.name) }
+
+// chooseFaults leaves out those of the default faults that are impossible in this run.
+func chooseFaults(names string, impossible []string) (chosen []fault) {
+	if names == "" || names == "all" {
+		if len(impossible) > 0 {
+			log.Printf("not played, for lack of loop devices or a digest: %v", impossible)
+		}
+		return slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.isIn(impossible) || names == "" && f.isIn(optional) })
+	}
+	for name := range strings.SplitSeq(names, ",") {
+		i := slices.IndexFunc(faults, func(f fault) bool { return f.name == name })
+		if i < 0 {
+			must(fmt.Errorf("there is no fault %q: faults.go lists them", name))
+		} else if faults[i].isIn(impossible) {
+			must(fmt.Errorf("the fault %q is impossible, for lack of loop devices or a digest", name))
+		}
+		chosen = append(chosen, faults[i])
+	}
+	return chosen
+}
+
+func shuffled[T any](random *rand.Rand, all []T) []T {
+	all = slices.Clone(all)
+	random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+func hasAny(round []fault, names []string) bool {
+	return slices.ContainsFunc(round, func(f fault) bool { return f.isIn(names) })
+}
+
+// deal returns the faults of the next round.
+func (n *nemesis) deal() (round []fault) {
+	for range 1 + min(n.random.IntN(4), 2) {
+		if len(n.deck) == 0 {
+			n.deck = shuffled(n.random, n.chosen)
+		}
+		next := n.deck[0]
+		if hasAny(round, solitary) || next.isIn(solitary) && len(round) > 0 || next.isIn(losingData) && hasAny(round, losingData) {
+			break
+		}
+		round, n.deck = append(round, next), n.deck[1:]
+	}
+	return round
+}
+
+func (n *nemesis) run(lasting time.Duration) {
+	for end := now() + lasting; now() < end; {
+		round := n.deal()
+		if rests := n.random.IntN(2) == 0; hasAny(round, losingData) || hasAny(round, solitary) {
+			n.mustRecover()
+		} else if rests {
+			n.recovers(3 * time.Second)
+		}
+		n.inflict(round)
+		time.Sleep(time.Duration(n.random.Int64N(int64(time.Second))))
+	}
+}
+
+func (n *nemesis) inflict(round []fault) {
+	var running sync.WaitGroup
+	locks := map[string]*sync.Mutex{}
+	for _, host := range hosts {
+		locks[host] = new(sync.Mutex)
+	}
+	for _, f := range round {
+		// Short faults end before they are noticed, long ones after the failover.
+		lasting := time.Duration(n.random.Int64N(int64([]time.Duration{time.Second, 4 * time.Second, 7 * time.Second}[n.random.IntN(3)])))
+		w := n.cast()
+		n.count++
+		running.Go(func() {
+			for _, host := range slices.Sorted(slices.Values(f.takes(w))) {
+				locks[host].Lock()
+				defer locks[host].Unlock()
+			}
+			began := now()
+			about, heal := f.begin(n, w)
+			say(began, "%s %v", f.name, about)
+			time.Sleep(lasting)
+			heal()
+			say(now(), "    %s has ended", f.name)
+		})
+		time.Sleep(time.Duration(n.random.Int64N(int64(1500 * time.Millisecond))))
+	}
+	running.Wait()
+}
+
+func (n *nemesis) cast() cast {
+	w := cast{repository: shuffled(n.random, repositories)[0], supervisor: shuffled(n.random, supervisors)[0], shuffled: shuffled(n.random, hosts)}
+	w.random = rand.New(rand.NewPCG(n.random.Uint64(), 0))
+	order := shuffled(n.random, nodes)
+	if primary := n.clients.view(w.repository).primary; n.random.IntN(3) > 0 && primary != "" {
+		order = append([]string{primary}, except(order, primary)...)
+	}
+	w.node, w.peer = order[0], order[1]
+	return w
+}
+
+// reportLag is how long quorate may go on calling a replica up to date that is not.
+const reportLag = 10 * time.Second
+
+// recovers waits until each repository has taken a new write, all disks are equal up to that, and quorate calls all replicas up to date.
+// It ends the run if quorate says so about disks that differ: a later fault could repair them unseen.
+func (n *nemesis) recovers(limit time.Duration) bool {
+	began := now()
+	lastCredible := began
+	values := map[string]int{}
+	defer n.clients.isCalm.Store(false)
+	return await(limit, func() bool {
+		// On a busy machine, primaries under load keep dropping replicas for being slow.
+		n.clients.isCalm.Store(now()-began > 5*time.Second)
+		records := n.records()
+		var problem error
+		isWhole := true
+		for _, path := range repositories {
+			if view := n.clients.view(path); view.written >= began && values[path] == 0 {
+				values[path] = view.value
+			}
+			if values[path] != 0 && records[path].isWhole() {
+				problem = errors.Join(problem, n.compareUpTo(path, values[path]))
+			} else {
+				isWhole = false
+			}
+		}
+		if problem == nil {
+			lastCredible = now()
+		} else if now()-lastCredible > reportLag {
+			must(fmt.Errorf("all replicas count as up to date, but %w", problem))
+		}
+		return isWhole && problem == nil
+	})
+}
+
+// compareUpTo compares the journals on all disks, up to an acknowledged value.
+func (n *nemesis) compareUpTo(path string, value int) error {
+	var states []state
+	for _, host := range withClone(n.cloned) {
+		r, err := n.disk(host).load(path)
+		at := slices.Index(r.Journal, value)
+		if at < 0 {
+			return errors.Join(fmt.Errorf("%s lacks the value %d of %s", host, value, path), err)
+		}
+		states = append(states, state{}.with(r.Journal[:at]...))
+	}
+	if slices.ContainsFunc(states, func(s state) bool { return s != states[0] }) {
+		return fmt.Errorf("before the value %d of %s they have %+v", value, path, states)
+	}
+	return nil
+}
+
+func (n *nemesis) mustRecover() {
+	began := now()
+	if !n.recovers(patience) {
+		status, _ := n.quorate("status")
+		must(fmt.Errorf("the cluster has not recovered within %v:\n%s", patience, status))
+	}
+	say(now(), "recovered after %.1f s", (now() - began).Seconds())
+}
