@@ -5,6 +5,7 @@
 //! thousands of repositories needs a few dozen fsyncs. Known claims need none.
 
 use super::{
+    end::End,
     log,
     metadata::Claim,
     store::{EpochStore, EpochStoreError, FenceReport, Observed, StoreAnswer, random_id},
@@ -38,7 +39,8 @@ const COMPACT_SLACK: usize = 10_000;
 /// An epoch store that survives a power loss.
 ///
 /// Next to the log at `path` are `path.id` with the log's identity, `path.writes` with generations that another replica
-/// missed, `path.lock`, which excludes a second process, and temporarily `path.new` and `path.writes.new`. Dropping the
+/// missed, `path.end`, which shows whether they were cut off,
+/// `path.lock`, which excludes a second process, and temporarily `path.new` and `path.writes.new`. Dropping the
 /// store waits for the current write, at most one fsync.
 ///
 /// A new log gets a new identity, and supervisors then treat the node's data as lost. If you move a node's data, move
@@ -69,6 +71,9 @@ impl FileEpochStore {
         let (log, table, id, is_new) = Log::open(path.into())?;
         let writes = sibling(&log.path, ".writes");
         let writes = WriteLog::open(writes.clone(), is_new).map_err(|error| failed(&writes, "opened", error))?;
+        if let Some(last) = log.end.write {
+            writes.check_end(last);
+        }
         let records = writes.records();
         let shared = Arc::new(RwLock::new(table.clone()));
         let (requests, queue) = mpsc::channel(QUEUE);
@@ -183,6 +188,7 @@ impl Writer {
             }
             // A failure is not kept: these records are not needed to refuse outdated epochs.
             let written = self.writes.append(&writes);
+            self.log.end.set_write(self.writes.last);
             let written = written.map_err(|error| failed(&sibling(&self.log.path, ".writes"), "written", error));
             for answer in answers {
                 self.answer(answer, broken.as_ref(), written.as_ref().err());
@@ -252,6 +258,7 @@ impl Writer {
 struct Log {
     path: PathBuf,
     file: File,
+    end: End,
     entries: usize,
     /// After a failed compaction the next one is tried when the log has more entries than this.
     compact_above: usize,
@@ -290,8 +297,13 @@ impl Log {
         let log::Decoded { table, length, entries } = log::decode(&bytes).map_err(|damage| {
             EpochStoreError::Damaged { path: path.clone(), offset: damage.offset, problem: damage.problem }
         })?;
+        let end = End::read(sibling(&path, ".end"), id.clone());
+        if !end.is_reached_by(&table) {
+            let problem = "it ends before the last accepted epoch, which the `.end` file beside it names";
+            return Err(EpochStoreError::Damaged { path, offset: length, problem });
+        }
         let file = append_at(&path, length)?;
-        let log = Self { path, file, entries, compact_above: 0, _lock: lock };
+        let log = Self { path, file, end, entries, compact_above: 0, _lock: lock };
         Ok((log, table, id, is_new))
     }
 
@@ -302,6 +314,7 @@ impl Log {
             .and_then(|()| self.file.sync_data())
             .map_err(|error| failed(&self.path, "written", error))?;
         self.entries += entries.len();
+        self.end.set_entries(entries);
         Ok(())
     }
 
@@ -327,6 +340,7 @@ impl Log {
             }
         }
         self.entries = entries.len();
+        self.end.set_entries(&entries);
         sync_folder(&self.path).map_err(|error| failed(&self.path, "replaced", error))
     }
 }

@@ -32,8 +32,12 @@ pub(super) struct Damage {
 
 /// Encodes a batch as one line.
 pub(super) fn encode(entries: &[Entry]) -> Result<Vec<u8>, serde_json::Error> {
-    let text = serde_json::to_string(entries)?;
-    Ok(format!("{:08x} {text}\n", crc32(text.as_bytes())).into_bytes())
+    Ok(with_checksum(&serde_json::to_string(entries)?).into_bytes())
+}
+
+/// The text as a line that begins with its checksum.
+pub(super) fn with_checksum(text: &str) -> String {
+    format!("{:08x} {text}\n", crc32(text.as_bytes()))
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Decoded, Damage> {
@@ -60,12 +64,17 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Decoded, Damage> {
 }
 
 fn entries(line: &[u8]) -> Result<Vec<Entry>, &'static str> {
+    serde_json::from_str(checked(line)?).map_err(|_| "a record contains an entry unknown to this version")
+}
+
+/// The text of a line, if its checksum matches.
+pub(super) fn checked(line: &[u8]) -> Result<&str, &'static str> {
     let line = std::str::from_utf8(line).map_err(|_| "a record is not text")?;
     let (sum, text) = line.trim_end_matches('\n').split_once(' ').ok_or("a record has no checksum")?;
     if sum.len() != 8 || u32::from_str_radix(sum, 16) != Ok(crc32(text.as_bytes())) {
         return Err("a record's checksum does not match");
     }
-    serde_json::from_str(text).map_err(|_| "a record contains an entry unknown to this version")
+    Ok(text)
 }
 
 /// CRC-32 as in zip and Ethernet. Computed bit by bit: a record has about 100 bytes, and the fsync costs far more.

@@ -43,6 +43,7 @@
 //! ```
 
 mod announce;
+mod end;
 mod file;
 mod guard;
 mod hold;

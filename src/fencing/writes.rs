@@ -1,10 +1,13 @@
 //! Durable records of generations that this node has and another replica missed.
 //!
-//! A text file beside the epoch log, one line for each record: `repository generation epoch`. It is a file of its own, so
-//! that earlier versions can still open the log. A damaged line is skipped: supervisors then know less, and no write is
+//! A text file beside the epoch log, one line for each record: `#checksum repository generation epoch`. It is a file of its own, so
+//! that earlier versions can still open the log. A damaged line is logged and skipped: supervisors then know less, and no write is
 //! refused for that.
 
-use super::file::{replace_log, sync_folder, write_sibling};
+use super::{
+    file::{replace_log, sync_folder, write_sibling},
+    log::{checked, with_checksum},
+};
 use crate::rules::{
     epoch::{Epoch, Generation, forgotten::WriteRecords},
     ids::RepositoryId,
@@ -30,6 +33,8 @@ pub(super) struct WriteLog {
     file: File,
     lines: usize,
     records: SharedRecords,
+    /// The last record in the file.
+    pub(super) last: Option<Write>,
 }
 
 impl WriteLog {
@@ -42,8 +47,12 @@ impl WriteLog {
         };
         let text = if is_new { "".into() } else { String::from_utf8_lossy(&bytes) };
         let mut records = WriteRecords::default();
-        for (repository, generation, epoch) in text.lines().filter_map(parsed) {
-            records.record(repository, generation, epoch);
+        let writes: Vec<Write> = text.lines().filter_map(parsed).collect();
+        for (repository, generation, epoch) in &writes {
+            records.record(*repository, *generation, *epoch);
+        }
+        if let lines @ 1.. = text.lines().count() - writes.len() {
+            tracing::warn!(path = %path.display(), lines, "damaged or incomplete records of writes are skipped");
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
         if is_new {
@@ -54,7 +63,20 @@ impl WriteLog {
         }
         // The file may be new.
         sync_folder(&path)?;
-        Ok(Self { path, file, lines: text.lines().count(), records: Arc::new(RwLock::new(records)) })
+        Ok(Self {
+            path,
+            file,
+            lines: text.lines().count(),
+            records: Arc::new(RwLock::new(records)),
+            last: writes.last().copied(),
+        })
+    }
+
+    /// Logs it if the file has lost its last record.
+    pub(super) fn check_end(&self, (repository, generation, epoch): Write) {
+        if !self.records.read().unwrap_or_else(PoisonError::into_inner).knows(repository, generation, epoch) {
+            tracing::warn!(path = %self.path.display(), "the last records of writes are missing");
+        }
     }
 
     pub(super) fn records(&self) -> SharedRecords {
@@ -72,6 +94,7 @@ impl WriteLog {
         }
         self.file.write_all(lines(&new).as_bytes())?;
         self.file.sync_data()?;
+        self.last = new.last().copied();
         self.lines = self.lines.saturating_add(new.len());
         let mut records = self.records.write().unwrap_or_else(PoisonError::into_inner);
         for (repository, generation, epoch) in new {
@@ -106,10 +129,13 @@ impl WriteLog {
 }
 
 fn lines(writes: &[Write]) -> String {
-    writes.iter().map(|(repository, generation, epoch)| format!("{repository} {generation} {epoch}\n")).collect()
+    let texts = writes.iter().map(|(repository, generation, epoch)| format!("{repository} {generation} {epoch}"));
+    texts.map(|text| format!("#{}", with_checksum(&text))).collect()
 }
 
 fn parsed(line: &str) -> Option<Write> {
+    // Version 0.1.0 wrote no checksum.
+    let line = line.strip_prefix('#').map_or(Ok(line), |rest| checked(rest.as_bytes())).ok()?;
     let [repository, generation, epoch] = line.split(' ').collect::<Vec<_>>().try_into().ok()?;
     Some((RepositoryId(repository.parse().ok()?), Generation(generation.parse().ok()?), epoch.parse().ok()?))
 }
@@ -149,7 +175,7 @@ mod tests {
         log.append(&[write(2, 1)]).unwrap();
         let many: Vec<Write> = (1..=i64::try_from(COMPACT_SLACK).unwrap() + 9).map(|number| write(1, number)).collect();
         log.append(&many).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), "2 1 1.1\n1 10009 1.1\n");
+        assert_eq!(fs::read_to_string(&path).unwrap(), lines(&[write(2, 1), write(1, 10_009)]));
         log.append(&[write(2, 2)]).unwrap();
         assert_eq!(known(&WriteLog::open(path, false).unwrap()), [(2, 2), (1, 10_009)]);
     }

@@ -15,7 +15,7 @@ use tower::{Layer, ServiceExt, service_fn};
 
 /// Each repository with its epoch and primary.
 const REPOSITORIES: [(i64, &str, &str); 4] = [(1, "1.7", "g2"), (2, "2.3", "g3"), (3, "2.4", "g2"), (4, "2.5", "g2")];
-const FILES: [&str; 4] = ["epochs", "epochs.id", "epochs.versions", "epochs.writes"];
+const FILES: [&str; 5] = ["epochs", "epochs.end", "epochs.id", "epochs.versions", "epochs.writes"];
 const EXPECTED: &str = "expected.txt";
 
 // The messages are declared here, with the fields that the test reads, as a client of the released protocol has them.
@@ -160,7 +160,8 @@ async fn live(folder: &Path) {
 /// Reads a copy of the files, and continues to write to it. Returns what it read.
 async fn found(stored: &Path) -> String {
     let folder = tempfile::tempdir().unwrap();
-    for name in FILES {
+    // Earlier releases have fewer files.
+    for name in FILES.into_iter().filter(|name| stored.join(name).exists()) {
         fs::copy(stored.join(name), folder.path().join(name)).unwrap();
     }
     let text = with_node(folder.path(), async |node| {

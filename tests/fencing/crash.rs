@@ -3,7 +3,10 @@
 use crate::{claim, epoch};
 use quorate::{
     fencing::{Claim, EpochStore, EpochStoreError, FileEpochStore, Observed},
-    rules::ids::RepositoryId,
+    rules::{
+        epoch::{Generation, RecordsQuery},
+        ids::RepositoryId,
+    },
 };
 use std::{fs, path::Path};
 
@@ -22,11 +25,13 @@ async fn an_incomplete_write_leaves_the_old_state_or_the_new_one() {
     let path = folder.path().join("epochs");
     observe(&path, &[claim("g1", 5)]).await;
     let old = fs::read(&path).unwrap();
+    let old_end = fs::read(path.with_extension("end")).unwrap();
     observe(&path, &[claim("g2", 6)]).await;
     let new = fs::read(&path).unwrap();
     assert!(new.starts_with(&old));
     for length in old.len()..=new.len() {
         fs::write(&path, &new[..length]).unwrap();
+        fs::write(path.with_extension("end"), &old_end).unwrap();
         let expected = if length == new.len() { epoch(6) } else { epoch(5) };
         assert_eq!(FileEpochStore::open(&path).unwrap().record(SEVEN).unwrap().epoch, expected, "cut at {length}");
         // The incomplete record must not damage later ones.
@@ -56,7 +61,7 @@ async fn damage_in_acknowledged_records_is_an_error_with_file_and_offset() {
     let first = fs::read(&path).unwrap().len();
     observe(&path, &[claim("g1", 6)]).await;
     let whole = fs::read(&path).unwrap();
-    for position in 0..whole.len() - 1 {
+    for position in 0..whole.len() {
         let mut bytes = whole.clone();
         bytes[position] ^= 1;
         fs::write(&path, &bytes).unwrap();
@@ -78,6 +83,38 @@ async fn damage_in_acknowledged_records_is_an_error_with_file_and_offset() {
     }
     let error = FileEpochStore::open(&path).unwrap_err().to_string();
     assert!(error.contains("epochs is damaged at byte"), "{error}");
+}
+
+#[tokio::test]
+async fn a_log_that_is_cut_off_before_an_acknowledged_epoch_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("epochs");
+    observe(&path, &[claim("g1", 5), Claim { repository: RepositoryId(8), ..claim("g1", 2) }]).await;
+    let whole = fs::read(&path).unwrap();
+    for length in 0..whole.len() {
+        fs::write(&path, &whole[..length]).unwrap();
+        assert!(matches!(FileEpochStore::open(&path), Err(EpochStoreError::Damaged { .. })), "cut at {length}");
+    }
+}
+
+#[tokio::test]
+async fn a_flipped_bit_beside_the_log_invents_no_record() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("epochs");
+    observe(&path, &[claim("g1", 5)]).await;
+    FileEpochStore::open(&path).unwrap().record_write(SEVEN, Generation(12), epoch(5)).await.unwrap();
+    let records = || FileEpochStore::open(&path).unwrap().latest_records(&RecordsQuery::latest(9)).unwrap();
+    let intact = records();
+    for file in ["end", "writes"].map(|kind| path.with_extension(kind)) {
+        let whole = fs::read(&file).unwrap();
+        for position in 0..whole.trim_ascii_end().len() {
+            let mut bytes = whole.clone();
+            bytes[position] ^= 1;
+            fs::write(&file, bytes).unwrap();
+            let found = records();
+            assert!(found.epochs == intact.epochs && (found.writes.is_empty() || found.writes == intact.writes));
+        }
+    }
 }
 
 #[tokio::test]
