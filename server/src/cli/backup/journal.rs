@@ -1,17 +1,14 @@
 //! A file of JSON lines that only grows, and that one process at a time writes.
 
-use super::failed;
+use super::{failed, manifest::read_lines};
 use crate::cli::Trouble;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs::File,
-    io::{self, BufRead as _, BufReader, Read as _, Write as _},
+    io::{self, BufReader, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
-
-/// Maximum length of a line, in bytes. Several times that of the longest path.
-const LINE_MAX: u64 = 64 * 1_024;
 
 pub(crate) struct Journal(File, PathBuf);
 
@@ -37,17 +34,5 @@ impl Journal {
 
 /// The finished lines, and their length.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<(Vec<T>, u64)> {
-    let (mut file, mut lines, mut length) = (BufReader::new(super::open(path)?), Vec::new(), 0);
-    loop {
-        let mut line = Vec::new();
-        let read = file.by_ref().take(LINE_MAX).read_until(b'\n', &mut line)? as u64;
-        if !line.ends_with(b"\n") && read < LINE_MAX {
-            return Ok((lines, length));
-        }
-        let damaged = |error| io::Error::other(format!("line {} is damaged: {error}", lines.len() + 1));
-        let parsed = Some(line.trim_ascii()).filter(|line| !line.is_empty()).map(serde_json::from_slice::<T>);
-        let parsed = parsed.transpose().map_err(damaged)?;
-        lines.extend(parsed);
-        length += read;
-    }
+    read_lines(BufReader::new(super::open(path)?))
 }

@@ -1,8 +1,10 @@
 //! What `repo backup` and `repo restore` share: the format of their directory, and their retries.
 
 mod journal;
+mod manifest;
 
 pub(crate) use journal::Journal;
+pub(crate) use manifest::{FORMAT, Line, Manifest, Name, Selection, Snapshot};
 
 use super::{
     Exit, Trouble,
@@ -14,9 +16,8 @@ use quorate_server::{
     checksum::{Checker, hex},
     words::{count, size},
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::{
-    collections::BTreeMap,
     fmt::Display,
     fs::File,
     io::{self, Read as _},
@@ -25,7 +26,6 @@ use std::{
 };
 
 pub(crate) const MANIFEST: &str = "manifest.jsonl";
-pub(crate) const FORMAT: u32 = 1;
 /// The number of repositories that are transferred at a time.
 pub(crate) const CONCURRENCY: usize = 4;
 /// The size of the pieces in which files are read.
@@ -33,42 +33,11 @@ pub(crate) const CHUNK: usize = 256 * 1_024;
 /// The number of retries of one repository, and their pauses. Together they outlast a failover.
 const RETRIES: (usize, Backoff) = (4, Backoff::new(Duration::from_millis(500), Duration::from_secs(4)));
 
-/// The repositories that a command is for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
-pub(crate) struct Selection {
-    /// Path of one repository
-    #[arg(value_name = "REPO", required_unless_present = "all", conflicts_with = "all")]
-    pub(crate) path: Option<String>,
-    /// All repositories
-    #[arg(long)]
-    pub(crate) all: bool,
-    /// Only in this virtual storage
-    #[arg(long, value_name = "NAME")]
-    pub(crate) virtual_storage: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Name {
-    pub(crate) virtual_storage: String,
-    pub(crate) path: String,
-}
-
 impl Name {
     /// A path is any text, so it cannot be a file's name.
     pub(crate) fn file(&self, directory: &Path) -> PathBuf {
         directory.join(hex(digest(&SHA256, format!("{}\0{}", self.virtual_storage, self.path).as_bytes()).as_ref()))
     }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Snapshot {
-    #[serde(flatten)]
-    pub(crate) name: Name,
-    /// It has all writes that were acknowledged before.
-    pub(crate) time: String,
-    /// Of the export.
-    pub(crate) bytes: u64,
-    pub(crate) sha256: String,
 }
 
 impl Snapshot {
@@ -88,43 +57,10 @@ impl Snapshot {
     }
 }
 
-/// A line of the manifest.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Line {
-    Begin { format: u32, of: Selection },
-    Snapshot(Snapshot),
-    End { snapshots: usize },
-}
-
-pub(crate) struct Manifest {
-    pub(crate) of: Selection,
-    pub(crate) snapshots: BTreeMap<Name, Snapshot>,
-    pub(crate) is_complete: bool,
-}
-
 impl Manifest {
     pub(crate) fn read(directory: &Path) -> Result<Manifest, Trouble> {
         let file = directory.join(MANIFEST);
         Manifest::of(journal::read(&file).map_err(failed(&file))?.0).map_err(failed(&file))
-    }
-
-    pub(crate) fn of(lines: Vec<Line>) -> Result<Manifest, String> {
-        let mut lines = lines.into_iter();
-        let mut manifest = match lines.next() {
-            Some(Line::Begin { format: FORMAT, of }) => Manifest { of, snapshots: BTreeMap::new(), is_complete: false },
-            Some(Line::Begin { format, .. }) => {
-                return Err(format!("it has format {format}, and this version reads {FORMAT}"));
-            }
-            _ => return Err("its first line is missing".to_owned()),
-        };
-        for line in lines {
-            manifest.is_complete = matches!(line, Line::End { snapshots } if snapshots == manifest.snapshots.len());
-            if let Line::Snapshot(snapshot) = line {
-                manifest.snapshots.insert(snapshot.name.clone(), snapshot);
-            }
-        }
-        Ok(manifest)
     }
 }
 
