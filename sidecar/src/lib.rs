@@ -26,6 +26,8 @@ mod doubts;
 mod driver;
 mod engine;
 mod findings;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod handshake;
 mod link;
 mod log;

@@ -14,6 +14,7 @@ use quorate_test_postgres::server;
 mod sidecars;
 #[cfg(feature = "otlp")]
 mod spans;
+mod stored;
 mod story;
 mod surroundings;
 

@@ -21,12 +21,16 @@ mod damage;
 mod end;
 mod expiry;
 mod fjall_files;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
 mod records;
 mod recovery;
 mod witness;
 
 #[cfg(test)]
 mod recovery_tests;
+#[cfg(test)]
+mod released_tests;
 #[cfg(test)]
 mod tests;
 

@@ -5,6 +5,7 @@ mod cluster;
 mod commands;
 mod damage;
 mod failovers;
+mod recorded;
 mod versions;
 
 use bytes::Bytes;
