@@ -52,7 +52,7 @@ impl End {
             Entry::Accepted { repository, epoch, .. } => Some((*repository, *epoch)),
             Entry::Cluster(_) | Entry::Adopted { .. } => None,
         });
-        if last.is_some() {
+        if last.is_some() && last != self.accepted {
             self.accepted = last;
             self.store();
         }

@@ -294,15 +294,17 @@ impl Log {
             }
             Err(error) => return Err(failed(&path, "read", error)),
         };
-        let log::Decoded { table, length, entries } = log::decode(&bytes).map_err(|damage| {
+        let log::Decoded { table, length, entries, last_accepted } = log::decode(&bytes).map_err(|damage| {
             EpochStoreError::Damaged { path: path.clone(), offset: damage.offset, problem: damage.problem }
         })?;
-        let end = End::read(sibling(&path, ".end"), id.clone());
+        let mut end = End::read(sibling(&path, ".end"), id.clone());
         if !end.is_reached_by(&table) {
             let problem = "it ends before the last accepted epoch, which the `.end` file beside it names";
             return Err(EpochStoreError::Damaged { path, offset: length, problem });
         }
         let file = append_at(&path, length)?;
+        // The log may be that of an earlier version, which recorded no end.
+        end.set_entries(last_accepted.as_slice());
         let log = Self { path, file, end, entries, compact_above: 0, _lock: lock };
         Ok((log, table, id, is_new))
     }
@@ -351,8 +353,9 @@ fn append_at(path: &Path, length: u64) -> Result<File, EpochStoreError> {
         let mut file = OpenOptions::new().write(true).open(path)?;
         if file.metadata()?.len() != length {
             file.set_len(length)?;
-            file.sync_all()?;
         }
+        // A process may have died before it synced its last record.
+        file.sync_all()?;
         file.seek(SeekFrom::Start(length))?;
         Ok(file)
     };

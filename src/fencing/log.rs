@@ -22,6 +22,7 @@ pub(super) struct Decoded {
     /// Length of the readable part in bytes.
     pub(super) length: u64,
     pub(super) entries: usize,
+    pub(super) last_accepted: Option<Entry>,
 }
 
 #[derive(Debug)]
@@ -44,7 +45,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Decoded, Damage> {
     let Some(body) = bytes.strip_prefix(HEADER) else {
         return Err(Damage { offset: 0, problem: "it does not begin like an epoch log of version 1" });
     };
-    let mut decoded = Decoded { table: EpochTable::default(), length: HEADER.len() as u64, entries: 0 };
+    let mut decoded =
+        Decoded { table: EpochTable::default(), length: HEADER.len() as u64, entries: 0, last_accepted: None };
     let mut rest = body;
     while !rest.is_empty() {
         let Some(end) = rest.iter().position(|byte| *byte == b'\n') else { break };
@@ -53,6 +55,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Decoded, Damage> {
             Ok(entries) => {
                 decoded.entries += entries.len();
                 entries.iter().for_each(|entry| decoded.table.apply(entry));
+                let accepted = entries.into_iter().rfind(|entry| matches!(entry, Entry::Accepted { .. }));
+                decoded.last_accepted = accepted.or(decoded.last_accepted);
             }
             Err(_) if after.is_empty() && line.contains(&0) => break,
             Err(problem) => return Err(Damage { offset: decoded.length, problem }),

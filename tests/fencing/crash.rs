@@ -95,6 +95,13 @@ async fn a_log_that_is_cut_off_before_an_acknowledged_epoch_is_refused() {
         fs::write(&path, &whole[..length]).unwrap();
         assert!(matches!(FileEpochStore::open(&path), Err(EpochStoreError::Damaged { .. })), "cut at {length}");
     }
+
+    // The log of an earlier version is protected from its first opening on.
+    fs::write(&path, &whole).unwrap();
+    fs::remove_file(path.with_extension("end")).unwrap();
+    observe(&path, &[]).await;
+    fs::write(&path, &whole[..whole.len() - 1]).unwrap();
+    assert!(matches!(FileEpochStore::open(&path), Err(EpochStoreError::Damaged { .. })));
 }
 
 #[tokio::test]
