@@ -2,7 +2,7 @@
 //!
 //! `STORE_RELEASE=1.2.0` records them first: with this build, or with the binary that `STORE_PROGRAM` names.
 
-use crate::process::{PROGRAM, until};
+use crate::process::{PROGRAM, run, until};
 use quorate_blobs::proto::{Blob, blobs_client::BlobsClient};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -195,4 +195,15 @@ fn the_sidecars_of_every_release_replay_their_log_know_their_requests_and_restor
         assert!(restored.contains("Restored 1 repository"), "{restored}");
         cluster.until_all_have([1, 1, 1, 0]);
     }
+}
+
+#[test]
+fn a_manifest_without_its_last_line_break_is_complete() {
+    let directory = TempDir::new().unwrap();
+    copy(&Path::new(STORED).join("da580a7b/backup"), directory.path());
+    let manifest = directory.path().join("manifest.jsonl");
+    fs::write(&manifest, fs::read(&manifest).unwrap().trim_ascii_end()).unwrap();
+    let (code, _, errors) =
+        run(&["repo", "restore", "--all", "--dry-run", "--from", directory.path().to_str().unwrap()]);
+    assert_eq!(code, 0, "{errors}");
 }

@@ -60,7 +60,9 @@ impl Snapshot {
 impl Manifest {
     pub(crate) fn read(directory: &Path) -> Result<Manifest, Trouble> {
         let file = directory.join(MANIFEST);
-        Manifest::of(journal::read(&file).map_err(failed(&file))?.0).map_err(failed(&file))
+        // The last line counts if it lacks only its line break, as after an editor.
+        let whole = open(&file).and_then(|text| manifest::read_lines(io::BufReader::new(text.chain(&b"\n"[..]))));
+        Manifest::of(whole.or_else(|_| journal::read(&file)).map_err(failed(&file))?.0).map_err(failed(&file))
     }
 }
 
