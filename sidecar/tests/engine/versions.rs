@@ -132,7 +132,7 @@ async fn a_bit_that_flips_in_transit_is_reported_and_reaches_no_service() {
             assert!(reports(&cluster, 2, "the checksum of a frame does not match"));
         };
         let write = cluster.attempt(1, None, request("Push", "a", text(&"x".repeat(length))));
-        tokio::join!(write, network).0.unwrap();
+        timeout(LIMIT, async { tokio::join!(write, network) }).await.unwrap().0.unwrap();
         cluster.settle("a").await;
         assert_eq!(imports(&cluster), [0; 3]);
     }
