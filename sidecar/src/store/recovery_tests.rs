@@ -269,3 +269,50 @@ async fn a_table_that_would_make_fjall_abort_is_set_aside() {
     write_files(&tables);
     assert_eq!(reopened(directory.path()), (0, false, true));
 }
+
+/// Appends, syncs and expires on three threads, and kills the process after so many entries of the fastest.
+fn write_until_killed(store: &Store, entries: u64) {
+    let write = |path: &str, log: u64| {
+        let mut head = store.head(path).unwrap();
+        if head.log != log {
+            store.reset(path, &mut head, log, Some(at(0))).unwrap();
+        }
+        for index in head.index() + 1..=head.index() + entries {
+            let request = Payload::of(vec![1; 30_000].into());
+            let id = RequestId(index.into());
+            let write = Some(crate::protocol::Logged { id, response: request.clone(), request, digest: Some(0) });
+            let entry = Entry { previous: at(index - 1), position: at(index), write };
+            store.set_intent(path, &mut head, true).unwrap();
+            store.append(path, &mut head, second(index), entry).unwrap();
+            if index % 50 == 0 {
+                store.trim(path, &mut head, at(index - 20)).unwrap();
+                Sweeper::default().sweep(store, second(index + 500), HOUR, u64::MAX).unwrap();
+            }
+        }
+        rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL).unwrap();
+    };
+    std::thread::scope(|threads| {
+        for (path, log) in [("a", 1), ("b", 2), ("c", 3)] {
+            threads.spawn(move || write(path, log));
+        }
+    });
+}
+
+/// `TRIALS` sets the number of kills.
+#[tokio::test]
+async fn a_process_that_is_killed_during_flushes_and_compactions_leaves_neither_damage_nor_doubt() {
+    if let Ok(order) = std::env::var("QUORATE_TEST_KILLED") {
+        let (entries, directory) = order.split_once(' ').unwrap();
+        return write_until_killed(&Store::open(directory.as_ref(), None).unwrap(), entries.parse().unwrap());
+    }
+    let directory = tempfile::tempdir().unwrap();
+    with_log(directory.path(), &[]).await;
+    for seed in 0..std::env::var("TRIALS").map_or(2, |trials| trials.parse().unwrap()) {
+        let order = format!("{} {}", fastrand::Rng::with_seed(seed).u64(30..120), directory.path().display());
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        let killed = child.arg("killed_during_flushes").env("QUORATE_TEST_KILLED", order).output().unwrap();
+        assert_eq!(killed.status.code(), None, "{}", String::from_utf8_lossy(&killed.stdout));
+    }
+    let (index, is_doubted, is_lost) = reopened(directory.path());
+    assert!(!is_doubted && !is_lost, "at {index}: {:?}", Quarantine::of(directory.path()).note());
+}
