@@ -42,7 +42,7 @@ func (r rawResponse) String() string {
 }
 
 func newRawClient(address string) rawClient {
-	transport := &http.Transport{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{StrictMaxConcurrentRequests: true}}
+	transport := &http.Transport{Protocols: new(http.Protocols)}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	return rawClient{&http.Client{Transport: transport, Timeout: patience / 4}, address}
 }

@@ -81,9 +81,12 @@ func (n *nemesis) restart(host string) {
 }
 
 func (n *nemesis) lead(node string) {
+	// A switchover needs an up-to-date replica, and on a busy machine the full load keeps dropping it.
+	calming := time.AfterFunc(5*time.Second, func() { n.clients.isCalm.Store(true) })
 	for _, path := range repositories {
 		n.switchover(path, node)
 	}
+	calming.Stop()
 	n.mustRecover()
 }
 
