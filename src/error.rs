@@ -172,6 +172,27 @@ pub enum Error {
         /// One such node.
         storage: Storage,
     },
+    /// A sidecar may have data at the path of a new repository, as after a restore of the database, and has not reported it.
+    #[error(
+        "{storage} may have data of {path} that the database does not know, and has not reported it: start the node, and run \
+         `quorate add-node` if `quorate nodes` lacks it; or give its data up with `quorate remove-node`"
+    )]
+    DataUnreported {
+        /// The path.
+        path: crate::rules::ids::RelativePath,
+        /// One such node.
+        storage: Storage,
+    },
+    /// Sidecars have data at the path of a new repository, and an operator must say what becomes of it.
+    #[error("there is data of {path} on {}: {advice}", storages.iter().map(Storage::as_str).collect::<Vec<_>>().join(", "))]
+    DataExists {
+        /// The path.
+        path: crate::rules::ids::RelativePath,
+        /// The nodes with the data.
+        storages: Vec<Storage>,
+        /// What the operator can do.
+        advice: &'static str,
+    },
     /// A sidecar has not carried out a command, or not said so.
     #[error("the sidecar {storage} has failed: {why}")]
     Sidecar {
@@ -255,12 +276,14 @@ impl Error {
             | Error::Superseded { .. }
             | Error::NameInUse { .. }
             | Error::NotReady { .. }
+            | Error::DataUnreported { .. }
             | Error::Stopped => GrpcCode::Unavailable,
             Error::PrimaryOutdated { .. }
             | Error::PrimaryNotConfigured(_)
             | Error::Unsupported(_)
             | Error::Sidecar { .. }
             | Error::BeingErased { .. }
+            | Error::DataExists { .. }
             | Error::StaleEpoch(_)
             | Error::DatabaseBehind(_)
             | Error::Refused(_)
@@ -308,6 +331,8 @@ impl Error {
             Error::Busy => "busy",
             Error::Unsupported(_) => "unsupported",
             Error::BeingErased { .. } => "being_erased",
+            Error::DataUnreported { .. } => "data_unreported",
+            Error::DataExists { .. } => "data_exists",
             Error::Sidecar { .. } => "sidecar_failed",
             Error::Stopped => "stopped",
         }

@@ -7,7 +7,7 @@ use crate::{
 use futures_util::future::OptionFuture;
 use quorate::{rules::backoff::Backoff, transport::NodeAddress};
 use quorate_router::port::{acceptor, secured};
-use quorate_server::model::PlacementOperation;
+use quorate_server::model::{JOIN_REASON, PlacementOperation};
 use quorate_sidecar::{CommandLines, Commands, Settings, Sidecar, Snapshots, connect};
 use rustix::process::{Pid, Signal, kill_process_group};
 use sd_notify::{NotifyState, notify};
@@ -109,8 +109,8 @@ async fn serve(Plan { settings, listen, service, snapshots, command, join, .. }:
 /// Tries until a supervisor has accepted or refused it. The sidecar runs either way: an expired token must not stop a node that has joined.
 async fn add_node(join: Option<(Client, PlacementOperation)>) -> Infallible {
     if let Some((client, operation)) = join {
-        let change = How { reason: Some("it joins by itself".to_owned()), expect: None, yes: true, dry_run: false }
-            .placement(operation);
+        let change =
+            How { reason: Some(JOIN_REASON.to_owned()), expect: None, yes: true, dry_run: false }.placement(operation);
         let (mut retry, attempt) = (JOIN_RETRY, async || match report(&change.plan(&client).await?)?.changes {
             true => change.submit(&client).await.map(drop),
             false => Ok(()),

@@ -71,6 +71,7 @@ pub fn vote_reason(word: &str) -> String {
         "unauthenticated" => "asks for credentials: its `token` is missing or wrong",
         "permission_denied" => "refuses the credentials",
         "unimplemented" => "has no health service",
+        "wrong_node" => "another node or its disk is at this address",
         "foreign_fence" => "belongs to another cluster",
         "read_error_rate" => "too many reads failed",
         "write_error_rate" => "too many writes failed",

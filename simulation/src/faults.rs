@@ -96,6 +96,7 @@ impl World {
         }
         self.say(format!("{loss:?}"));
         match loss {
+            Loss::Confusion(confusion) => self.confuse(confusion).await,
             Loss::EmptyDisk(node) | Loss::OldDisk(node) => {
                 let is_noticed = {
                     let mut nodes = lock(&self.nodes);
@@ -193,7 +194,7 @@ impl World {
         self.records.say(format_args!("-- {what}"));
     }
 
-    fn start_supervisors(&self) {
+    pub(crate) fn start_supervisors(&self) {
         for number in 1..=self.count.0 {
             if self.network.is_dead(Machine::Supervisor(number)) {
                 actix_rt::spawn(self.supervisors.clone().run(number));
@@ -202,7 +203,7 @@ impl World {
     }
 
     /// Begins a new era when a supervisor finds that the database is behind its nodes. At last does so anyway, for the follower.
-    async fn repair(&self) {
+    pub(crate) async fn repair(&self) {
         for attempt in 1..=REPAIR_TRIES_MAX {
             sleep(Duration::from_millis(500)).await;
             for (number, running) in self.supervisors.all() {
@@ -284,6 +285,7 @@ impl World {
             }
             Event::ElectionRace { repository, node } => self.race_elections(repository, node, step.lasting).await,
             Event::CopyRace { repository, supervisor } => self.race_copies(repository, supervisor).await,
+            Event::MixUpAddresses => self.mix_up_addresses(step.lasting).await,
             Event::Remove => self.remove_and_create().await,
             Event::Placement(change) => self.change_placement(change, step.lasting).await,
             Event::DatabaseDown => self.stop_database(step.lasting).await,

@@ -238,6 +238,10 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         ));
     }
     world.check().await;
+    // An older disk or database may leave copies without a record.
+    if plan.has_sidecars && plan.phases.iter().all(|phase| phase.loss.is_none()) {
+        world.check_other_disks().await;
+    }
     until_all_work(&supervisors, &follower, records).await;
     // Each router opens connections to each node when it needs them.
     let allowed = MEMORY_MAX + plan.supervisors * plan.nodes * CONNECTIONS;

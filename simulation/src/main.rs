@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `plan` | what goes wrong and when, drawn from the seed |
 //! | `history` | the course of one history |
-//! | `faults`, `races`, `removal` | carry the plan out |
+//! | `faults`, `races`, `removal`, `identities` | carry the plan out |
 //! | `records` | what clients were told, and the promises that must hold |
 //! | `database_calls` | checks each election when it is committed, and finds loops without a pause |
 //! | `network`, `seeded`, `memory` | delays, partitions and dead machines; clocks and random numbers; memory in use |
@@ -21,6 +21,7 @@ mod disk;
 mod faults;
 mod follower;
 mod history;
+mod identities;
 mod memory;
 mod network;
 mod node;

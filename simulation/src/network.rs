@@ -86,6 +86,10 @@ struct State {
     delays: (u8, u64),
     /// Which process runs on a machine now. Earlier ones are dead.
     processes: BTreeMap<Machine, u64>,
+    /// Except for these, which a clone has replaced. They keep their connections, and get no new ones.
+    originals: BTreeMap<(Machine, u64), Original>,
+    /// The number of nodes whose addresses lead supervisors to the next one.
+    rotated: Option<usize>,
     accepting: BTreeMap<Machine, mpsc::Sender<DuplexStream>>,
     /// The tasks that carry the bytes of a machine's connections.
     connections: BTreeMap<Machine, Vec<AbortHandle>>,
@@ -99,6 +103,12 @@ struct State {
     /// Supervisors whose next such call of the database panics.
     panicking: BTreeMap<Machine, StoreOp>,
     last_event: Instant,
+}
+
+struct Original {
+    /// Its server would end without it.
+    _accepting: mpsc::Sender<DuplexStream>,
+    connections: Vec<AbortHandle>,
 }
 
 /// One process on a machine, as the network sees it.
@@ -123,6 +133,8 @@ impl Network {
             random,
             delays,
             processes: BTreeMap::new(),
+            originals: BTreeMap::new(),
+            rotated: None,
             accepting: BTreeMap::new(),
             connections: BTreeMap::new(),
             frozen: BTreeSet::new(),
@@ -172,6 +184,32 @@ impl Network {
             state.end_process(machine);
             state.accepting.remove(&machine);
         });
+    }
+
+    /// Lets the process of a machine, if it has one, go on beside the next.
+    pub(crate) fn outlive(&self, machine: Machine) {
+        let state = &mut *self.state();
+        if let Some(_accepting) = state.accepting.remove(&machine) {
+            let connections = state.connections.remove(&machine).unwrap_or_default();
+            state.originals.insert((machine, state.processes[&machine]), Original { _accepting, connections });
+        }
+    }
+
+    /// Breaks the connections of a supervisor to all processes of a node.
+    pub(crate) fn disconnect(&self, supervisor: Machine, node: Machine) {
+        self.change(|state| {
+            let originals = state.originals.iter().filter(|((machine, _), _)| *machine == node);
+            let of_node = originals.map(|(_, original)| &original.connections).chain(state.connections.get(&node));
+            for task in of_node.flatten() {
+                if state.connections.get(&supervisor).into_iter().flatten().any(|own| own.id() == task.id()) {
+                    task.abort();
+                }
+            }
+        });
+    }
+
+    pub(crate) fn rotate_addresses(&self, nodes: Option<usize>) {
+        self.change(|state| state.rotated = nodes);
     }
 
     /// Freezes a machine, or lets it go on. Connections to it are accepted, but nothing is answered.
@@ -261,7 +299,7 @@ impl State {
     }
 
     fn is_alive(&self, process: (Machine, u64)) -> bool {
-        self.processes.get(&process.0) == Some(&process.1)
+        self.processes.get(&process.0) == Some(&process.1) || self.originals.contains_key(&process)
     }
 }
 
@@ -323,6 +361,10 @@ impl Process {
 
     async fn connect_to(self, address: SocketAddr) -> io::Result<RawConnection> {
         let to = Machine::at(address).ok_or(io::ErrorKind::HostUnreachable)?;
+        let to = match (self.machine, to, self.network.state().rotated) {
+            (Machine::Supervisor(_), Machine::Node(number), Some(nodes)) => Machine::Node(number % nodes + 1),
+            _ => to,
+        };
         // The kernel of a frozen machine accepts connections, but a cut network answers nothing.
         let is_cut = |state: &State| state.cut.contains(&(self.machine, to)) || state.cut.contains(&(to, self.machine));
         let mut changes = self.network.changed.subscribe();

@@ -120,6 +120,20 @@ impl Node {
         Ok(())
     }
 
+    /// Starts a process on another disk, which gets all new connections. Returns the one that ran until now, and goes on.
+    pub(crate) fn start_clone(
+        &mut self,
+        disk: Disk,
+        network: &Network,
+        records: &Records,
+    ) -> Result<Option<JoinHandle<()>>, Box<dyn Error>> {
+        let original = self.server.take();
+        network.outlive(self.machine());
+        self.disk = disk;
+        self.start(network, records)?;
+        Ok(original)
+    }
+
     /// Ends the process at once. What it still does reaches neither the disk nor another machine.
     pub(crate) fn kill(&mut self, network: &Network) -> Result<(), std::io::Error> {
         network.kill(self.machine());

@@ -7,7 +7,7 @@ use crate::{
 };
 use quorate::{
     rules::{election::Target, ids::RepositoryId},
-    store::{ChangeFeed as _, ReplicationStore as _},
+    store::{ChangeFeed as _, ElectionStore as _, ReplicationStore as _},
 };
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -51,6 +51,24 @@ impl World {
             all.insert(repository.0, having.map(|(number, node)| (number, log(node))).collect());
         }
         all
+    }
+
+    /// Compares the disks of the nodes that are no hosts: a replica that has moved away leaves no data.
+    pub(crate) async fn check_other_disks(&self) {
+        if timeout(WHOLE_WITHIN, self.until_whole(true)).await.is_err() {
+            return;
+        }
+        for (path, repository) in self.repositories.iter() {
+            let read = self.database.election_facts(&Target::Id(*repository)).await.ok().flatten();
+            let recorded: Vec<_> =
+                read.into_iter().flat_map(|read| read.facts.replicas).map(|replica| replica.storage).collect();
+            for (number, node) in (1..).zip(lock(&self.nodes).iter()) {
+                let has_data = lock(&node.disk.logs).get(&repository.0).is_some_and(|log| !log.is_empty());
+                if has_data && !recorded.contains(&node_id(number).storage) {
+                    self.records.broken(format_args!("g{number} has data of {path}, and no replica of it"));
+                }
+            }
+        }
     }
 
     /// The checks at the end, when nothing is written any more.

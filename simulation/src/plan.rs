@@ -1,6 +1,6 @@
 //! What goes wrong in a history, and what operators do meanwhile: drawn from the seed before it begins.
 
-use crate::{network::Machine, placement::Change};
+use crate::{identities::Confusion, network::Machine, placement::Change};
 use quorate::store::StoreOp;
 use std::time::Duration;
 
@@ -113,6 +113,8 @@ pub(crate) enum Event {
     /// A further repository is created, removed, and created again. Only with sidecars.
     Remove,
     Placement(Change),
+    /// Supervisors have the addresses of the nodes in the wrong order. Only with sidecars.
+    MixUpAddresses,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,6 +135,8 @@ pub(crate) enum Loss {
     PromotedStandby { outdated: Option<usize> },
     /// A backup from the begin of the phase is put back. The node `outdated` missed the last writes before.
     RestoredBackup { outdated: Option<usize> },
+    /// Only with sidecars, and in the last phase.
+    Confusion(Confusion),
 }
 
 impl Plan {
@@ -189,6 +193,20 @@ impl Plan {
         if has_sidecars && !has_moves && random.u8(..4) == 0 {
             let (at, phase) = (Duration::from_millis(random.u64(0..2_000)), random.usize(..phases.len()));
             phases[phase].steps.push(Step { number: number + 1, at, lasting: Duration::ZERO, what: Event::Remove });
+        }
+        if has_sidecars && random.u8(..6) == 0 {
+            let at = Duration::from_millis(random.u64(0..2_000));
+            let phase = random.usize(..phases.len());
+            phases[phase].steps.push(Step {
+                number: number + 2,
+                at,
+                lasting: lasting(&mut random),
+                what: Event::MixUpAddresses,
+            });
+        }
+        if has_sidecars && random.u8(..4) == 0 {
+            let loss = Loss::Confusion(Confusion::of(&mut random, nodes, has_moves));
+            phases.push(Phase { steps: Vec::new(), loss: Some((number + 3, loss)), away: Duration::ZERO });
         }
         Plan {
             supervisors,

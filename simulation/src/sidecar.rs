@@ -1,7 +1,9 @@
 //! A storage node of the other kind: a sidecar around a service that appends entries to a log, and knows nothing of replication.
+//! Its writes have empty responses, so comparing responses repairs nothing.
 
 use crate::{
     disk::Disk,
+    identities::TENANTS,
     network::Process,
     node::{Logs, decoded, encoded, entry, lock, node_id, proto},
     records::{Entry, Records},
@@ -82,7 +84,8 @@ impl Service {
 
     /// 0 for the repository that is removed.
     fn id(&self, path: &str) -> i64 {
-        self.repositories.iter().find(|(known, _)| known == path).map_or(0, |(_, id)| id.0)
+        let other = TENANTS.iter().find(|tenant| tenant.path == path).map_or(0, |tenant| tenant.key);
+        self.repositories.iter().find(|(known, _)| known == path).map_or(other, |(_, id)| id.0)
     }
 
     async fn append(&self, request: Request<()>, entry: Entry) -> Result<(), Status> {

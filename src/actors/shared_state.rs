@@ -6,7 +6,7 @@ use crate::{
     rules::{
         election::penalty::Penalties,
         epoch::{
-            Epoch, Revision,
+            Epoch, Era, Revision,
             forgotten::{DatabaseComparison, WriteRecords},
             reports::{Reported, StaleDatabase},
         },
@@ -125,6 +125,8 @@ pub struct SharedState {
     pub behind: watch::Sender<Option<StaleDatabase>>,
     /// The highest reported epoch that the database is known to have reached.
     pub reached: watch::Sender<Option<Epoch>>,
+    /// The era of the database, as last read.
+    pub(crate) era: watch::Sender<Option<Era>>,
     /// Why nodes are not up.
     pub(super) reasons: ProbeReasons,
     /// The nodes' epoch logs, as recorded and as reported.
@@ -168,6 +170,7 @@ impl SharedState {
             reported: watch::Sender::new(None),
             behind: watch::Sender::new(None),
             reached: watch::Sender::new(None),
+            era: watch::Sender::new(None),
             reasons: ProbeReasons::default(),
             epoch_logs: EpochLogs::default(),
             writes: watch::Sender::default(),

@@ -17,6 +17,7 @@ use crate::{
             log::{EpochLog, FenceState},
         },
         ids::{ClusterId, EpochLogId, RepositoryId, Storage},
+        sidecar::{RESPONDER_KEY, Responder},
     },
     support::blocking,
 };
@@ -189,6 +190,7 @@ where
 pub(crate) struct Description {
     pub(crate) state: FenceState,
     pub(crate) checks_token: bool,
+    pub(crate) responder: Option<Responder>,
 }
 
 pub(crate) async fn describe<C>(channel: C, timeout: Duration) -> Result<Description, Status>
@@ -196,10 +198,12 @@ where
     C: GrpcService<Body, ResponseBody = Body>,
 {
     let mut client = client(channel);
-    let reply = tokio::time::timeout(timeout, client.report(ReportRequest {}))
+    let (metadata, reply, _) = tokio::time::timeout(timeout, client.report(ReportRequest {}))
         .await
         .map_err(|_| Status::deadline_exceeded("the fence did not report in time"))??
-        .into_inner();
+        .into_parts();
+    let responder =
+        metadata.get_bin(RESPONDER_KEY).and_then(|json| serde_json::from_slice(&json.to_bytes().ok()?).ok());
     let unreadable = || Status::internal("the fence's report cannot be read");
     let cluster = non_empty(reply.cluster).map(ClusterId::new).transpose().map_err(|_| unreadable())?;
     let epoch = |text| non_empty(text).map(|epoch| epoch.parse()).transpose().map_err(|_| unreadable());
@@ -207,7 +211,7 @@ where
     let in_log = reply.highest_epoch_at_start.map_or(Ok(highest), epoch)?;
     let id = non_empty(reply.log).map(EpochLogId::new).transpose().map_err(|_| unreadable())?;
     let state = FenceState { report: FenceReport { cluster, highest }, log: Some(EpochLog { id, highest: in_log }) };
-    Ok(Description { state, checks_token: reply.checks_token })
+    Ok(Description { state, checks_token: reply.checks_token, responder })
 }
 
 /// Reads a node's latest records. `UNIMPLEMENTED` means that the node has no fence, or one that keeps none.

@@ -4,6 +4,7 @@ use super::{Answer, ListedRepository};
 use crate::rules::{
     epoch::{Era, forgotten::Forgotten, log::EpochLog},
     ids::{NodeId, RepositoryId},
+    sidecar::Inventory,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -70,6 +71,24 @@ pub trait EpochLogStore: Send + Sync {
     fn forgotten_record<'a>(&'a self, forgotten: &'a BTreeMap<RepositoryId, Forgotten>) -> Answer<'a, u64> {
         let _ = forgotten;
         Box::pin(ready(Ok(0)))
+    }
+    /// Returns the inventory of a sidecar. Default: none.
+    #[doc(hidden)]
+    fn inventory<'a>(&'a self, node: &'a NodeId) -> Answer<'a, Option<Inventory>> {
+        let _ = node;
+        Box::pin(ready(Ok(None)))
+    }
+    /// Stores it beside the node's epoch log, if that is on record. Later repositories get ids above `highest`, because the node has
+    /// records under the others. Default: changes nothing.
+    #[doc(hidden)]
+    fn inventory_record<'a>(
+        &'a self,
+        node: &'a NodeId,
+        inventory: &'a Inventory,
+        highest: RepositoryId,
+    ) -> Answer<'a, ()> {
+        let _ = (node, inventory, highest);
+        Box::pin(ready(Ok(())))
     }
     /// Records that nodes were asked what this database has forgotten. An era that began because the server was replaced
     /// waits for that, for [`COMPARISON_LIMIT`] at most, if nodes have epoch logs: until then writes and elections answer

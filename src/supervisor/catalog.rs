@@ -280,6 +280,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let store = store.ok_or(Error::Unsupported("this store has no `operation_store`"))?;
         self.ensure_erased(virtual_storage, &new.iter().map(|one| one.relative_path.clone()).collect::<Vec<_>>())
             .await?;
+        self.place_on_existing_data(virtual_storage, &mut new).await?;
         self.assign_new(cluster, &mut new)?;
         let add = async || -> Result<Outcome<Vec<AddedRepository>>, StoreError> {
             match store.repositories_add(virtual_storage, &new).await? {

@@ -6,7 +6,7 @@ use crate::{
     rules::{
         cache::replicas::Scope,
         epoch::{
-            Era,
+            Era, Given,
             forgotten::DatabaseComparison,
             reports::{Reported, StaleDatabase},
         },
@@ -73,6 +73,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         // Later lookups must not see the old state. A timeout here is not an error.
         let _ = timeout(self.inner.request_timeout, stale_database.wait_for(Option::is_none)).await;
         Ok(era)
+    }
+
+    /// Reads the last epoch that the database has issued, and publishes its era.
+    pub(super) async fn epochs_given(&self) -> Result<Given, Error> {
+        let given = self.within(self.inner.store.epochs_given()).await?;
+        self.inner.shared.era.send_replace(Some(given.era));
+        Ok(given)
     }
 
     /// Waits until the database was compared with all epochs reported so far, and with the records of all nodes that are

@@ -37,7 +37,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Creates a repository at generation 0. If `new` has no assignments and the virtual storage has a
     /// `default_replication_factor`, that many storages are assigned: the primary, then storages with an initial
     /// replica, then random ones. Assigned storages without a replica are queued for a copy.
-    /// Errors: [`Error::VirtualStorageNotFound`], [`Error::Refused`] with `PathTaken` or
+    ///
+    /// Sidecars are asked for data at the path. If `new.replicas` are just all its hosts, the repository begins on the nodes with the latest
+    /// data instead; other `replicas` are the caller's word on where the data is.
+    ///
+    /// Errors: [`Error::DataUnreported`], [`Error::DataExists`], [`Error::VirtualStorageNotFound`], [`Error::Refused`] with `PathTaken` or
     /// `IdTaken`, [`Error::StoreUnavailable`].
     pub async fn repository_create(&self, new: &NewRepository) -> Result<Created, Error> {
         let config = self.config();
@@ -50,6 +54,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         self.ensure_erased(&new.virtual_storage, std::slice::from_ref(&new.relative_path)).await?;
         let mut new = new.clone();
+        self.place_on_existing_data(&cluster.name, std::slice::from_mut(&mut new)).await?;
         self.assign_new(cluster, std::slice::from_mut(&mut new))?;
         let created = self.change(|| self.inner.store.repository_create(&new)).await?;
         self.queue_missing_replicas(&new.virtual_storage, vec![(created.repository, &new)]).await;

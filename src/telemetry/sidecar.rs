@@ -6,7 +6,7 @@ use crate::rules::{
     sidecar::{Check, Totals},
 };
 use std::fmt::Display;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 /// Logs the end of a stream that has worked.
 pub(crate) fn control_stream_ended(node: &NodeId, why: &str) {
@@ -21,6 +21,11 @@ pub(crate) fn sidecar_request_failed(node: &NodeId, relative_path: &str, error: 
 /// The sidecar asks again.
 pub(crate) fn replica_check_failed(node: &NodeId, Check { repository, kind }: Check, error: &dyn Display) {
     debug!(storage = %node.storage, repository_id = repository.0, ?kind, %error, "a replica was not checked");
+}
+
+/// New repositories may be refused until it succeeds.
+pub(crate) fn inventory_failed(node: &NodeId, error: &dyn Display) {
+    warn!(virtual_storage = %node.virtual_storage, storage = %node.storage, %error, "a sidecar's data was not compared with the database");
 }
 
 impl Meter {

@@ -18,7 +18,7 @@ mod traffic;
 
 pub use crate::rules::address::{AddressParts, DNS_PORT, InvalidAddress, NodeAddress};
 pub use epoch::Fences;
-pub(crate) use epoch::logs::{EpochLogs, Unrecorded};
+pub(crate) use epoch::logs::{EpochLogs, Probed, Unrecorded};
 pub use health_stream::HealthStream;
 pub use traffic::{ByName, MethodClassifier, TrafficErrors};
 
@@ -40,7 +40,7 @@ use crate::{
             prober::Via,
         },
         ids::NodeId,
-        sidecar::{BackupCall, FromSidecar, SidecarMessage, SupervisorMessage, ToSidecar},
+        sidecar::{BackupCall, FromSidecar, Responder, SidecarMessage, SupervisorMessage, ToSidecar},
     },
     support::causes::Causes,
 };
@@ -212,6 +212,12 @@ pub trait HealthProbe: Send + Sync {
         let _ = via;
         let report = self.report(limit);
         Box::pin(async move { report.await.map(FenceState::from) })
+    }
+    /// Like [`fence_state`](HealthProbe::fence_state), with who has responded if that is a sidecar. Default: nobody says so.
+    #[doc(hidden)]
+    fn identify(&self, via: Via, limit: Duration) -> BoxFuture<'static, Option<(FenceState, Option<Responder>)>> {
+        let state = self.fence_state(via, limit);
+        Box::pin(async move { Some((state.await?, None)) })
     }
     /// The latest records of the node's fence, within `limit`. Default: the fence keeps none.
     fn latest_records(&self, query: RecordsQuery, limit: Duration) -> BoxFuture<'static, LatestRecords> {

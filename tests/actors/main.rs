@@ -43,4 +43,5 @@ mod traffic;
 mod without_supervisor;
 mod world;
 mod write_quorum;
+mod wrong_nodes;
 mod zones;

@@ -17,7 +17,7 @@ use quorate::{
         sidecar::{Claim, FromSidecar, Order, Reply, Report, Request, RequestKind, ToSidecar},
     },
     store::{
-        NewRepository, StoreErrorKind, StoreOp,
+        NewRepository, Outcome, RepositoryStore as _, StoreErrorKind, StoreOp,
         memory::{Passing, StoreLink},
     },
     testing::{probe::ScriptedTransport, wait},
@@ -80,7 +80,7 @@ impl Sidecar {
         let first = world.supervisor("s0").await;
         let mut new = NewRepository::new(vs(), "r".parse().unwrap(), ["g1", "g2", "g3"].map(storage).to_vec());
         new.primary = Some(storage("g1"));
-        first.repository_create(&new).await.unwrap();
+        assert!(matches!(world.store.repository_create(&new).await, Ok(Outcome::Done(_))));
         let claim = Claim::of(&first.repository(&path("r")).await.unwrap().facts).unwrap();
         first.stop().await;
         let (replies, silent) = Default::default();

@@ -4,6 +4,7 @@
 //! `QUORATE_HISTORIES=100000 cargo test --all-features --test conformance histories` runs more histories. A failed one
 //! is shrunk, printed and stored under `regressions/`, and is run first from then on.
 
+mod inventories;
 mod optional;
 mod placement;
 mod postgres;

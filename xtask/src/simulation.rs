@@ -76,6 +76,9 @@ struct Defect {
     replace: String,
     /// A second change, if another check makes the first one harmless.
     also: Option<Change>,
+    /// Whether the simulation needs `--sidecars` to find it.
+    #[serde(default)]
+    sidecars: bool,
 }
 
 impl Defect {
@@ -103,7 +106,9 @@ pub fn run(search: Search, names: &[&str]) -> Result<bool, Box<dyn Error>> {
     for defect in
         defects.iter().filter(|defect| names.is_empty() || names.iter().any(|name| defect.name.starts_with(name)))
     {
-        let found = search.finding(&search.cargo(&copy, false).env("QUORATE_DEFECT", &defect.name).output()?);
+        let mut command = search.cargo(&copy, false);
+        command.args(defect.sidecars.then_some("--sidecars")).env("QUORATE_DEFECT", &defect.name);
+        let found = search.finding(&command.output()?);
         all_found &= found.is_some();
         println!("| {} | {} |", defect.what, found.as_deref().unwrap_or("not found |"));
     }

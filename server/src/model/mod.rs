@@ -30,6 +30,10 @@ pub use repositories::{
 pub use sidecars::{Resync, Verification};
 pub use zones::{NodeZone, ZoneOperation, ZoneRequest};
 
+/// The `reason` with which a sidecar of any release adds itself. Such a request may do less than an operator's.
+#[doc(hidden)]
+pub const JOIN_REASON: &str = "it joins by itself";
+
 use crate::operations::OperationRecord;
 use quorate_router::RouterStatus;
 use serde::{Deserialize, Serialize};

@@ -99,10 +99,12 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Whether a supervisor votes the node down for that reason.
+    /// Whether a supervisor votes the node down for that reason, or because another node responds.
     pub(crate) fn says_it_does_not_serve(&self, node: &NodeId) -> bool {
         let supervisors = self.cluster.iter().flat_map(|cluster| &cluster.value.supervisors);
-        supervisors.filter_map(|one| one.votes.get(node)).any(|vote| vote.reason.as_deref() == Some("not_serving"))
+        supervisors
+            .filter_map(|one| one.votes.get(node))
+            .any(|vote| matches!(vote.reason.as_deref(), Some("not_serving" | "wrong_node")))
     }
 }
 

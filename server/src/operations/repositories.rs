@@ -157,7 +157,10 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
         }
         Err(error) => return Err(error.into()),
     }
-    let data = if is_new {
+    let data = if is_new && supervisor.has_sidecars(&of) {
+        " It continues with the latest data that sidecars have logged at this path, or else counts as empty: name a node with other data \
+         with --replica."
+    } else if is_new {
         " It counts as empty: if a node has data of it, name that node with --replica."
     } else if needs_copies {
         " Other nodes replace what they have of it by a copy."

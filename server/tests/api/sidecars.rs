@@ -6,17 +6,19 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate::{
+    Error,
     config::Secret,
     rules::{
         epoch::EpochLog,
-        ids::{EpochLogId, RepositoryId},
+        health::{Evidence, Hard},
+        ids::{EpochLogId, NodeId, RepositoryId},
         quorum::WriteQuorum,
         sidecar::{
-            Check, CheckKind, Command, Details, Doubts, FromSidecar, Report, SidecarMessage, SupervisorMessage,
-            ToSidecar, Versions,
+            Check, CheckKind, Command, Details, Doubts, FromSidecar, Report, Roster, SidecarMessage, Sightings,
+            SupervisorMessage, ToSidecar, Versions,
         },
     },
-    store::memory::MemoryStore,
+    store::{Refused, memory::MemoryStore},
     testing::{probe::ScriptedTransport, wait},
     transport::{DialError, Link, NodeAddress, Transport},
 };
@@ -33,6 +35,7 @@ struct Script {
     details: Details,
     /// Sent after the next heartbeat.
     checks: Vec<Check>,
+    seen: Roster,
     commands: Vec<Command>,
     results: Vec<SupervisorMessage>,
 }
@@ -50,11 +53,12 @@ fn log(name: &str) -> EpochLogId {
 impl Script {
     fn respond(&mut self, name: &str, message: SupervisorMessage) -> Vec<SidecarMessage> {
         match message {
-            SupervisorMessage::V1(ToSidecar::Heartbeat { .. }) => {
+            SupervisorMessage::Heartbeat { .. } => {
                 let (problem, findings, totals, blocked, usage) = Default::default();
                 let report = Report { log: log(name), problem, findings, totals, blocked, usage };
                 let checks = SidecarMessage::Checks(std::mem::take(&mut self.checks));
-                return vec![SidecarMessage::Report { report, details: self.details.clone() }, checks];
+                let seen = SidecarMessage::Seen(self.seen.clone());
+                return vec![seen, SidecarMessage::Report { report, details: self.details.clone().into() }, checks];
             }
             SupervisorMessage::V1(ToSidecar::Command(_, number, command)) => {
                 self.commands.push(command);
@@ -99,9 +103,10 @@ impl Sidecars {
             let node = sidecars.nodes.node(&format!("tcp://{name}:1"));
             node.epoch_log(None, EpochLog { id: Some(log(name)), highest: None });
         }
-        let world = World::over(Arc::new(MemoryStore::default()), "s1", sidecars.nodes.clone(), sidecars.clone()).await;
+        let store = Arc::new(MemoryStore::default());
+        let world = World::over(store.clone(), "s1", sidecars.nodes.clone(), sidecars.clone()).await;
         let access = Arc::new(|_: &_| Some(Caller { name: "operator".to_owned(), role: Role::Admin }));
-        let world = World { api: world.api.clone().with_access(access), ..world };
+        let world = World { api: world.api.clone().with_access(access), store, ..world };
         world.supervisor.demand_write_quorum(WriteQuorum::Majority);
         wait::until("all report", LIMIT, || world.supervisor.sidecar_details().len() == 3).await;
         let repository = RepositoryId(world.create("a").await);
@@ -178,4 +183,58 @@ async fn a_primary_checks_only_replicas_on_which_the_database_counts() {
     assert!(!sidecars.check("g1", repository, CheckKind::Confirm).await);
     let commands = sidecars.with("g1", |script| script.commands.clone());
     assert!(matches!(commands[..], [Command::Verify(_), Command::Confirm(_)]), "{commands:?}");
+}
+
+async fn create(world: &World, path: &str) -> Result<(), Error> {
+    let new = world.supervisor.empty_repository(&"v".parse().unwrap(), path.parse().unwrap())?;
+    world.supervisor.repository_create(&new).await.map(drop)
+}
+
+fn waits_for(created: &Result<(), Error>, node: &str) -> bool {
+    matches!(created, Err(Error::DataUnreported { storage, .. }) if storage.as_str() == node)
+}
+
+#[actix_web::test]
+async fn in_a_new_era_creations_wait_until_each_node_has_reported_once() {
+    let (sidecars, world, _) = Sidecars::start().await;
+    world.dies("g3");
+    world.until("/api/v1/status", |status| status["nodes_healthy"] == 2).await;
+    create(&world, "b").await.unwrap();
+    world.supervisor.repair("a restore").await.unwrap();
+    wait::until_async("only g3 is missing", LIMIT, async || waits_for(&create(&world, "c").await, "g3")).await;
+    assert!(matches!(create(&world, "b").await, Err(Error::Refused(Refused::PathTaken))));
+
+    sidecars.nodes.node("tcp://g3:1").answers(Evidence::Serving);
+    wait::until_async("it is created", LIMIT, async || create(&world, "c").await.is_ok()).await;
+    world.supervisor.stop().await;
+    world.dies("g3");
+    let restarted = World::over(world.store.clone(), "s1", sidecars.nodes.clone(), sidecars).await;
+    create(&restarted, "d").await.unwrap();
+}
+
+#[actix_web::test]
+async fn creations_wait_for_a_node_that_the_database_has_forgotten_until_it_is_removed() {
+    let (sidecars, world, _) = Sidecars::start().await;
+    sidecars.with("g1", |script| script.seen = Roster::of("g4".parse().unwrap(), Sightings::default()));
+    world.supervisor.repair("a restore").await.unwrap();
+    // The report has arrived when the check has.
+    sidecars.check("g1", RepositoryId(999), CheckKind::Confirm).await;
+    wait::until_async("g4 is missed", LIMIT, async || waits_for(&create(&world, "b").await, "g4")).await;
+    let request = json!({ "operation": { "do": "remove-node", "node": "g4" }, "reason": "it is gone" });
+    let (status, response) = world.submit("/api/v1/placement", "1", &request).await;
+    assert!(status.is_success(), "{response}");
+    wait::until_async("it is created", LIMIT, async || create(&world, "b").await.is_ok()).await;
+}
+
+#[actix_web::test]
+async fn an_empty_node_whose_service_still_starts_delays_no_creation() {
+    let (sidecars, world, _) = Sidecars::start().await;
+    world.supervisor.repair("a restore").await.unwrap();
+    let added = sidecars.nodes.node("tcp://g4:1");
+    added.epoch_log(None, EpochLog { id: Some(log("g4")), highest: None });
+    added.answers(Evidence::Hard(Hard::NotServing));
+    let node = NodeId::new("v".parse().unwrap(), "g4".parse().unwrap());
+    world.supervisor.add_node(&node, "tcp://g4:1", None).await.unwrap();
+    wait::until("it reports", LIMIT, || world.supervisor.sidecar_details().contains_key(&node)).await;
+    wait::until_async("it is created", LIMIT, async || create(&world, "b").await.is_ok()).await;
 }

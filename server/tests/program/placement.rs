@@ -91,11 +91,41 @@ fn a_second_name_for_a_sidecar_gets_no_replicas() {
     let cluster = sidecars::cluster(&[]);
     let (_node, address) = fourth_sidecar(&cluster);
     change(&cluster, 0, &["add-node", "g0", &address.replace("127.0.0.1", "localhost")]);
-    says(&cluster, "status", "5 of 5 healthy");
+    says(&cluster, "status", "4 of 5 healthy");
     says(&cluster, "status", "its name is g4");
-    assert!(change(&cluster, 4, &["repo", "move", PATH, "--from=g1", "--to=g0"]).contains("its name is g4"));
+    change(&cluster, 4, &["repo", "move", PATH, "--from=g1", "--to=g0"]);
     change(&cluster, 0, &["decommission", "g1", "--wait-timeout=1m"]);
     assert_eq!(data(&cluster, "g4"), data(&cluster, "g2"));
+}
+
+/// Starts a sidecar on a copy of the disk of g4, and waits until its log has this text.
+fn join_with_a_copy(cluster: &Cluster, name: &str, expected: &str) {
+    let copy = tempfile::tempdir().unwrap();
+    let mut cp = Command::new("cp");
+    cp.arg("-R").arg(cluster.folder().join("g4/quorate")).arg(copy.path());
+    until("the disk is copied", || cp.status().unwrap().success());
+    let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let log = copy.path().join("log");
+    let mut command = Command::new(PROGRAM);
+    command.args(["with-parent", "--", PROGRAM, "sidecar", "--join", "--name", name, "--data=quorate"]);
+    command.args([format!("--listen={listen}"), format!("--service=unix://{}/none", copy.path().display())]);
+    command.env("QUORATE_SERVER", cluster.servers()).current_dir(copy.path());
+    let _process = Process(command.stdin(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
+    until(expected, || fs::read_to_string(&log).unwrap().contains(expected));
+}
+
+#[test]
+fn neither_a_clone_nor_the_disk_of_a_removed_node_joins_by_itself() {
+    let cluster = sidecars::cluster(&[]);
+    let (node, _) = fourth_sidecar(&cluster);
+    change(&cluster, 0, &["repo", "move", PATH, "--from=g1", "--to=g4"]);
+    join_with_a_copy(&cluster, "g4", "g4 still runs at another address");
+    drop(node);
+    change(&cluster, 0, &["decommission", "g4", "--wait-timeout=1m"]);
+    change(&cluster, 0, &["remove-node", "g4"]);
+    join_with_a_copy(&cluster, "g4", "g4 was removed, and still has its disk");
+    join_with_a_copy(&cluster, "g5", "/g4: correct its address");
+    says(&cluster, "status", "3 of 3 healthy");
 }
 
 #[test]

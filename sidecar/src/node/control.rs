@@ -1,13 +1,13 @@
 //! The control streams of supervisors. Over them the engine asks for what needs the database, so it needs no address or credential of it.
 
-use super::{Node, usage};
+use super::{Node, holdings, usage};
 use crate::doubts::CheckResult;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate::{
     rules::sidecar::{
-        Check, FromSidecar, Hello, Order, Reply, Report, Request, RequestKind, SidecarMessage, SupervisorMessage,
-        ToSidecar, Versions,
+        Check, FromSidecar, Hello, Order, Reply, Report, Request, RequestKind, Roster, SidecarMessage,
+        SupervisorMessage, ToSidecar, Versions,
     },
     transport::grpc::BytesCodec,
 };
@@ -110,11 +110,11 @@ async fn serve(
     mut incoming: Streaming<Bytes>,
     outgoing: &Outgoing,
 ) -> Result<Infallible, Status> {
-    let SupervisorMessage::Hello { hello, versions } = next(&mut incoming).await? else {
+    let SupervisorMessage::Hello { hello, versions, roster } = next(&mut incoming).await? else {
         return Err(Status::invalid_argument("the stream must begin with `Hello`"));
     };
     let version = Versions::negotiate(versions, Versions::OWN).map_err(Status::failed_precondition)?;
-    node.membership.join(&hello).await.map_err(Status::failed_precondition)?;
+    node.membership.join(&hello, &roster).await.map_err(Status::failed_precondition)?;
 
     let supervisor = Supervisor { outgoing: outgoing.clone(), deciding_at: None, awaited: HashMap::new() };
     node.supervisors.all().insert(number, supervisor);
@@ -128,6 +128,7 @@ async fn serve(
         tasks: JoinSet::new(),
         commands: HashMap::new(),
     };
+    session.tell(node.membership.identity.beyond(&roster, |_| true))?;
     loop {
         session.handle(next(&mut incoming).await?).await?;
     }
@@ -152,14 +153,36 @@ impl Session<'_> {
     async fn handle(&mut self, message: SupervisorMessage) -> Result<(), Status> {
         use SupervisorMessage::V1;
         let node = Arc::clone(self.node);
+        let identity = &self.node.membership.identity;
         match message {
-            SupervisorMessage::Hello { hello, .. } => {
-                node.membership.join(&hello).await.map_err(Status::failed_precondition)?;
+            SupervisorMessage::Hello { hello, roster, .. } => {
+                node.membership.join(&hello, &roster).await.map_err(Status::failed_precondition)?;
+                // The process at a former address may live on, and no supervisor watches it.
+                for (peer, former) in &self.hello.addresses {
+                    if hello.addresses.get(peer) != Some(former) {
+                        identity.disconnect(peer);
+                    }
+                }
                 self.hello = hello;
+            }
+            SupervisorMessage::Seen(roster) => {
+                identity.observe(&roster);
+                self.tell(identity.beyond(&roster, |name| roster.0.contains_key(name)))?;
+            }
+            SupervisorMessage::Holdings(id, query) => {
+                let outgoing = self.outgoing.clone();
+                self.spawn(id, async move {
+                    let found = holdings::find(&node, query).await?;
+                    send(&outgoing, &SidecarMessage::Holdings(id, found)).map_err(std::io::Error::other)
+                });
             }
             SupervisorMessage::Checked(check) => self.end_check(check, CheckResult::Passed)?,
             SupervisorMessage::CheckFailed(check) => self.end_check(check, CheckResult::Failed)?,
-            V1(ToSidecar::Heartbeat { is_deciding }) => {
+            SupervisorMessage::Heartbeat { is_deciding, has_database, highest } => {
+                identity.note_highest(highest);
+                if has_database {
+                    identity.note_watched();
+                }
                 self.is_deciding = is_deciding;
                 self.heartbeat()?;
             }
@@ -210,6 +233,8 @@ impl Session<'_> {
         self.commands.retain(|_, task| !task.is_finished());
         self.ask_for_checks()?;
 
+        let mut details = Box::new(node.engine.details());
+        node.membership.identity.describe(&mut details);
         let (findings, totals) = node.engine.findings();
         let report = Report {
             log: node.membership.log(),
@@ -219,7 +244,11 @@ impl Session<'_> {
             blocked: node.engine.blocked(),
             usage: *node.meter.last.borrow(),
         };
-        send(self.outgoing, &SidecarMessage::Report { report, details: node.engine.details() })
+        send(self.outgoing, &SidecarMessage::Report { report, details })
+    }
+
+    fn tell(&self, seen: Roster) -> Result<(), Status> {
+        if self.version < 2 || seen.0.is_empty() { Ok(()) } else { send(self.outgoing, &SidecarMessage::Seen(seen)) }
     }
 
     fn end_check(&self, check: Check, result: CheckResult) -> Result<(), Status> {

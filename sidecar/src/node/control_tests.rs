@@ -8,24 +8,29 @@ use quorate::{
     rules::{
         ids::RepositoryId,
         sidecar::{
-            Check, CheckKind, Details, FromSidecar, Hello, SidecarMessage, SupervisorMessage, ToSidecar, Versions,
+            Check, CheckKind, Details, FromSidecar, Hello, Roster, SidecarMessage, SupervisorMessage, ToSidecar,
+            Versions,
         },
     },
     transport::grpc::BytesCodec,
 };
 use serde::{Serialize, de::DeserializeOwned};
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 use tempfile::TempDir;
 use tokio::{sync::mpsc, time::advance};
 use tonic::{Streaming, body::Body};
 
-fn sidecar() -> (Sidecar, TempDir) {
-    let directory = tempfile::tempdir().unwrap();
+pub(super) fn open(name: &str, directory: &Path) -> Sidecar {
     let service = tower::service_fn(async |_| Ok::<_, Infallible>(http::Response::new(Body::empty())));
-    (Sidecar::open(Settings::new("g1".parse().unwrap(), directory.path().into()), service, None).unwrap(), directory)
+    Sidecar::open(Settings::new(name.parse().unwrap(), directory.into()), service, None).unwrap()
 }
 
-fn hello(addresses: &[(&str, &str)]) -> Hello {
+fn sidecar() -> (Sidecar, TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    (open("g1", directory.path()), directory)
+}
+
+pub(super) fn hello(addresses: &[(&str, &str)]) -> Hello {
     Hello {
         cluster: "c".parse().unwrap(),
         virtual_storage: "v".parse().unwrap(),
@@ -40,13 +45,13 @@ fn doubt(sidecar: &Sidecar, repository: i64) -> Check {
     check
 }
 
-struct Supervisor {
+pub(super) struct Supervisor {
     outgoing: mpsc::UnboundedSender<Bytes>,
     incoming: Streaming<Bytes>,
 }
 
 impl Supervisor {
-    async fn connect(sidecar: &Sidecar, first: impl Serialize) -> Self {
+    pub(super) async fn connect(sidecar: &Sidecar, first: impl Serialize) -> Self {
         let (outgoing, mut queue) = mpsc::unbounded_channel();
         let service = tower::service_fn(|request| accept(Arc::clone(&sidecar.node), request).map(Ok::<_, Infallible>));
         let request = tonic::Request::new(stream::poll_fn(move |context| queue.poll_recv(context)));
@@ -57,26 +62,27 @@ impl Supervisor {
         supervisor
     }
 
-    async fn speaking(sidecar: &Sidecar, versions: Versions) -> Self {
-        Self::connect(sidecar, SupervisorMessage::Hello { hello: hello(&[]), versions }).await
+    pub(super) async fn speaking(sidecar: &Sidecar, versions: Versions) -> Self {
+        Self::connect(sidecar, SupervisorMessage::Hello { hello: hello(&[]), versions, roster: Roster::default() })
+            .await
     }
 
-    fn send(&self, message: impl Serialize) {
+    pub(super) fn send(&self, message: impl Serialize) {
         self.outgoing.send(serde_json::to_vec(&message).unwrap().into()).unwrap();
     }
 
-    async fn next<T: DeserializeOwned>(&mut self) -> T {
+    pub(super) async fn next<T: DeserializeOwned>(&mut self) -> T {
         serde_json::from_slice(&self.incoming.message().await.unwrap().unwrap()).unwrap()
     }
 
     /// Returns the checks that have arrived up to the report.
-    async fn heartbeat(&mut self, is_deciding: bool) -> (Vec<Check>, Details) {
+    pub(super) async fn heartbeat(&mut self, is_deciding: bool) -> (Vec<Check>, Details) {
         self.send(ToSidecar::Heartbeat { is_deciding });
         let mut checks = Vec::new();
         loop {
             match self.next().await {
                 SidecarMessage::Checks(more) => checks.extend(more),
-                SidecarMessage::Report { details, .. } => return (checks, details),
+                SidecarMessage::Report { details, .. } => return (checks, *details),
                 other => panic!("{other:?}"),
             }
         }
@@ -111,7 +117,12 @@ async fn a_supervisor_of_version_1_gets_only_messages_that_it_can_read() {
 
 #[test]
 fn a_sidecar_of_version_1_reads_the_handshake() {
-    let sent = serde_json::to_vec(&SupervisorMessage::Hello { hello: hello(&[]), versions: Versions::OWN }).unwrap();
+    let sent = serde_json::to_vec(&SupervisorMessage::Hello {
+        hello: hello(&[]),
+        versions: Versions::OWN,
+        roster: Roster::default(),
+    })
+    .unwrap();
     assert_eq!(serde_json::from_slice::<ToSidecar>(&sent).unwrap(), ToSidecar::Hello(hello(&[])));
 }
 

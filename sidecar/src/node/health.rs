@@ -29,8 +29,10 @@ const REQUEST_MAX: usize = 4_096;
 pub(super) enum Cause {
     Stop,
     Membership,
+    Displacement,
     Epochs,
     Log,
+    Lineage,
     Service,
 }
 

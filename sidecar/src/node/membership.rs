@@ -1,6 +1,9 @@
 //! Which node of which cluster this sidecar is, as supervisors say and its files confirm; and the epoch log by which they know it.
 
-use super::health::{Cause, Health};
+use super::{
+    health::{Cause, Health},
+    identity::Identity,
+};
 use crate::{Epochs, protocol::Claim};
 use futures_util::future::BoxFuture;
 use quorate::{
@@ -9,7 +12,7 @@ use quorate::{
     rules::{
         epoch::{Epoch, Generation, NodeRecords, RecordsQuery},
         ids::{EpochLogId, RepositoryId, Storage},
-        sidecar::{Hello, LOG_PREFIX},
+        sidecar::{Hello, LOG_PREFIX, Roster},
     },
     transport::NodeAddress,
 };
@@ -21,10 +24,11 @@ use std::{
 };
 use tokio::sync::{Mutex, watch};
 
-const NO_SUPERVISOR: &str = "no supervisor has connected to the sidecar yet";
+pub(super) const NO_SUPERVISOR: &str = "no supervisor has connected to the sidecar yet";
 
 pub(super) struct Membership {
     name: Storage,
+    pub(super) identity: Arc<Identity>,
     epochs: Arc<EpochLog>,
     /// The file with the name of the virtual storage. Two would share the service's paths.
     virtual_storage: Mutex<PathBuf>,
@@ -65,8 +69,11 @@ impl Membership {
         };
         let id = store.log_id().ok_or_else(|| io::Error::other("the epoch log is that of an old node library"))?;
         let id = EpochLogId::new(format!("{LOG_PREFIX}{id}")).map_err(io::Error::other)?;
-        let (epochs, virtual_storage) = (Arc::new(EpochLog { store, id }), directory.join("virtual-storage").into());
-        Ok(Self { name, epochs, virtual_storage, hello: watch::Sender::new(None), health })
+        let identity =
+            Arc::new(Identity::open(name.clone(), directory, id, store.report().highest, Arc::clone(&health))?);
+        let epochs = Arc::new(EpochLog { store, identity: Arc::clone(&identity) });
+        let virtual_storage = directory.join("virtual-storage").into();
+        Ok(Self { name, identity, epochs, virtual_storage, hello: watch::Sender::new(None), health })
     }
 
     pub(super) fn name(&self) -> &Storage {
@@ -78,13 +85,16 @@ impl Membership {
     }
 
     pub(super) fn log(&self) -> EpochLogId {
-        self.epochs.id.clone()
+        self.identity.log()
     }
 
     /// The node is down while no supervisor takes it for what it is.
-    pub(super) async fn join(&self, hello: &Hello) -> Result<(), String> {
+    pub(super) async fn join(&self, hello: &Hello, roster: &Roster) -> Result<(), String> {
         let file = self.virtual_storage.lock().await;
-        let checked = self.check(hello, &file).await;
+        let mut checked = self.check(hello, &file).await;
+        if checked.is_ok() {
+            checked = self.identity.greet(&hello.cluster, roster).await.map_err(|error| error.to_string());
+        }
         if checked.is_ok() {
             self.learn(hello);
         }
@@ -115,6 +125,7 @@ impl Membership {
     }
 
     pub(super) fn serves(&self, virtual_storage: &str) -> Result<(), String> {
+        self.identity.holder()?;
         self.joined(|Hello { virtual_storage: own, .. }| match own.as_str() == virtual_storage {
             true => Ok(()),
             false => Err(format!("the sidecar {} serves only virtual storage {:?}", self.name, own.as_str())),
@@ -160,7 +171,7 @@ impl Epochs for Membership {
 /// An epoch log whose identity says that the node is a sidecar.
 struct EpochLog {
     store: Arc<dyn EpochStore>,
-    id: EpochLogId,
+    identity: Arc<Identity>,
 }
 
 impl EpochStore for EpochLog {
@@ -177,7 +188,7 @@ impl EpochStore for EpochLog {
         self.store.report()
     }
     fn log_id(&self) -> Option<EpochLogId> {
-        Some(self.id.clone())
+        Some(self.identity.log())
     }
     fn record_write(&self, repository: RepositoryId, generation: Generation, epoch: Epoch) -> StoreAnswer<'_, bool> {
         self.store.record_write(repository, generation, epoch)

@@ -7,6 +7,8 @@
 //! | `backup` | their calls for backups and restores |
 //! | `peers` | streams to other sidecars |
 //! | `membership` | which node of which cluster this is, and its epoch log |
+//! | `identity`, `identity_files` | which process holds each node's name |
+//! | `holdings` | what the node has at a path |
 //! | `health` | whether the node serves |
 //! | `usage` | how full the node is |
 //! | `upstream` | connections to a service in another process |
@@ -17,6 +19,11 @@ mod control;
 #[cfg(test)]
 mod control_tests;
 mod health;
+mod holdings;
+mod identity;
+mod identity_files;
+#[cfg(test)]
+mod identity_tests;
 mod membership;
 mod peers;
 mod upstream;
@@ -45,7 +52,7 @@ use quorate::{
     node::require_token,
     rules::{
         ids::Storage,
-        sidecar::{BackupCall, ToSidecar},
+        sidecar::{BackupCall, RESPONDER_KEY, ToSidecar},
     },
     transport::{
         DialOptions,
@@ -68,7 +75,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use tonic::{Status, body::Body as GrpcBody};
+use tonic::{Status, body::Body as GrpcBody, metadata::MetadataMap};
 use tower::{BoxError, Layer as _, ServiceExt as _};
 
 /// Maximum number of calls in progress on one connection. Routers open another one then.
@@ -215,7 +222,12 @@ impl Sidecar {
             membership,
             supervisors,
             health,
-            meter: usage::Meter { snapshots: Arc::clone(&snapshots), directory: disk, last: watch::Sender::default() },
+            meter: usage::Meter {
+                snapshots: Arc::clone(&snapshots),
+                directory: disk,
+                last: watch::Sender::default(),
+                sized: holdings::SizedPaths::default(),
+            },
             fence: fence.server(),
             upload_timeout,
             writes,
@@ -224,6 +236,7 @@ impl Sidecar {
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(control::forward(Arc::clone(&node), requests));
+        tasks.spawn(Arc::clone(&node.membership.identity).keep());
         tasks.spawn(usage::watch(Arc::clone(&node)));
         tasks.spawn(health::publish(Arc::clone(&node)));
         tasks.spawn(health::watch_service(Arc::clone(&node), service::channel(own), snapshots));
@@ -251,10 +264,12 @@ impl Sidecar {
             .auto_date_header(false)
             .keep_alive_interval(KEEPALIVE)
             .serve_connection(TokioIo::new(WriteCoalescer::new(connection)), TowerToHyperService::new(service));
+        let displaced = open.membership.identity.until_displaced();
         async move {
             tokio::select! {
                 _ = serving => {}
                 () = open.closed() => {}
+                () = displaced => {}
             }
         }
     }
@@ -297,7 +312,10 @@ async fn respond(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBo
         if method == "ReportLatest" {
             node.engine.before_comparison().await;
         }
-        let Ok(response) = node.fence.clone().oneshot(request).await;
+        let Ok(mut response) = node.fence.clone().oneshot(request).await;
+        let mut metadata = MetadataMap::new();
+        metadata.insert_bin(RESPONDER_KEY, peers::json(&node.membership.identity.responder));
+        response.headers_mut().extend(metadata.into_headers());
         response
     } else if method == ToSidecar::METHOD {
         control::accept(node, request).await

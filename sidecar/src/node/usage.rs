@@ -1,11 +1,8 @@
 //! How full the node is, for placement: the sizes of its repositories, as the service tells them, and its disk.
 
-use super::Node;
+use super::{Node, holdings::SizedPaths};
 use crate::Snapshots;
-use futures_util::{
-    TryStreamExt as _,
-    future::{join, ready},
-};
+use futures_util::{TryStreamExt as _, future::join};
 use quorate::rules::{ids::RepositoryId, placement::Space, sidecar::Usage};
 use std::{
     io,
@@ -31,6 +28,7 @@ pub(super) struct Meter {
     /// `None` in a simulation.
     pub(super) directory: Option<PathBuf>,
     pub(super) last: watch::Sender<Usage>,
+    pub(super) sized: SizedPaths,
 }
 
 /// As `df` counts: blocks that are reserved for root are not there.
@@ -61,7 +59,7 @@ pub(super) async fn watch(node: Arc<Node>) {
     let repositories = async {
         loop {
             let began = Instant::now();
-            let sum = meter.snapshots.sizes().try_fold(0, |sum: u64, (_, bytes)| ready(Ok(sum.saturating_add(bytes))));
+            let sum = meter.sized.list(&*meter.snapshots);
             let bytes = timeout(MEASUREMENT_MAX, sum).await.ok().and_then(Result::ok);
             meter.last.send_modify(|usage| usage.bytes = bytes);
             sleep(INTERVAL.max(began.elapsed().min(6 * INTERVAL / 10) * 100)).await;

@@ -23,6 +23,7 @@ mod expiry;
 mod fjall_files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+mod paths;
 mod records;
 mod recovery;
 mod witness;

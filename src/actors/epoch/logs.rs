@@ -43,7 +43,10 @@ impl LogKeeper {
                 self.read(store).await;
                 tokio::join!(self.record_all(store), self.lose_all(store));
             }
-            None => drop(tokio::join!(self.remember(&self.logs.going_on), self.remember(&self.logs.lost))),
+            None => {
+                self.on_record(BTreeMap::new()).await;
+                tokio::join!(self.remember(&self.logs.going_on), self.remember(&self.logs.lost));
+            }
         }
     }
 

@@ -163,6 +163,7 @@ impl StaleDatabaseDetectorConfig {
         match given {
             None => comparison.postpone(),
             Some(given) => {
+                self.cells.era.send_replace(Some(given.era));
                 if let Some(reported) = comparison.run(given).await {
                     has_changed = reports.miss(reported, given);
                 }

@@ -101,7 +101,7 @@ pub enum Misconfigured {
     PermissionDenied,
     /// The node has no health service.
     Unimplemented,
-    /// The node's fence belongs to another cluster.
+    /// The node's fence belongs to another cluster, or to another node.
     ForeignFence,
 }
 

@@ -3,11 +3,15 @@
 
 mod checks;
 mod control;
+mod creation;
+mod identity;
 mod report;
 mod versions;
 
 pub use checks::{Check, CheckKind, Doubts, needs_check};
 pub use control::{BackupCall, Command, FromSidecar, Hello, Order, Reply, Request, RequestKind, ToSidecar};
+pub use creation::{Creation, CreationRefusal, Holding, HoldingsQuery, Inventory, NodeData, first_replicas};
+pub use identity::{Lineage, RESPONDER_KEY, Responder, Roster, Sightings, Stamp, is_same_disk, wrong_node};
 pub use report::{Condition, Finding, Report, Totals, Usage};
 pub use versions::{Details, SidecarMessage, SupervisorMessage, Versions};
 

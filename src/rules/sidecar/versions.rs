@@ -3,7 +3,8 @@
 //! A supervisor announces its versions in its first message, and a sidecar in each report. Version 1 announces nothing. It ignores unknown
 //! fields and fails on unknown messages, so a peer gets a later message only after it has announced that version.
 
-use super::{Check, Doubts, FromSidecar, Hello, Report, ToSidecar};
+use super::{Check, Doubts, FromSidecar, Hello, Holding, HoldingsQuery, Report, Roster, Stamp, ToSidecar};
+use crate::rules::epoch::Epoch;
 use serde::{Deserialize, Serialize};
 
 /// The versions of the control stream that a process speaks. Default: only version 1.
@@ -51,7 +52,25 @@ pub enum SupervisorMessage {
         /// The supervisor's versions.
         #[serde(default)]
         versions: Versions,
+        /// All that it has seen of the virtual storage's sidecars. The response is as to [`SupervisorMessage::Seen`], for all names.
+        #[serde(default)]
+        roster: Roster,
     },
+    /// [`ToSidecar::Heartbeat`], with later fields.
+    Heartbeat {
+        /// What version 1 reads.
+        is_deciding: bool,
+        /// Whether the supervisor reaches the database, and so knows the nodes' current addresses.
+        #[serde(default)]
+        has_database: bool,
+        /// The highest epoch that any node has accepted.
+        #[serde(default)]
+        highest: Option<Epoch>,
+    },
+    /// Version 2. News of these names. A sidecar that knows more of them responds with [`SidecarMessage::Seen`].
+    Seen(Roster),
+    /// Version 2. The responses are [`SidecarMessage::Holdings`] and [`FromSidecar::Done`] with this number.
+    Holdings(u64, HoldingsQuery),
     /// Version 2. The check has succeeded, or is needless.
     Checked(Check),
     /// Version 2. The sidecar asks again after a backoff.
@@ -67,6 +86,7 @@ impl SupervisorMessage {
     pub fn into_v1(self) -> Option<ToSidecar> {
         match self {
             Self::Hello { hello, .. } => Some(ToSidecar::Hello(hello)),
+            Self::Heartbeat { is_deciding, .. } => Some(ToSidecar::Heartbeat { is_deciding }),
             Self::V1(message) => Some(message),
             _ => None,
         }
@@ -84,10 +104,14 @@ pub enum SidecarMessage {
         report: Report,
         /// The rest.
         #[serde(default)]
-        details: Details,
+        details: Box<Details>,
     },
     /// Version 2. Each gets [`SupervisorMessage::Checked`] or [`SupervisorMessage::CheckFailed`], unless the stream ends.
     Checks(Vec<Check>),
+    /// Version 2. What the supervisor has not seen.
+    Seen(Roster),
+    /// Version 2. The result of the query with this number.
+    Holdings(u64, Vec<Holding>),
     /// Any other message of version 1.
     #[serde(untagged)]
     V1(FromSidecar),
@@ -106,11 +130,25 @@ pub struct Details {
     pub has_digest: Option<bool>,
     /// Its replicas that are in doubt.
     pub doubts: Doubts,
+    /// As in its [`Responder`](super::Responder).
+    pub instance: Option<u64>,
+    /// The last one that it has stored.
+    pub stamp: Option<Stamp>,
+    /// The highest epoch that heartbeats have named, also before its restart.
+    pub highest: Option<Epoch>,
 }
 
 impl Default for Details {
     fn default() -> Self {
-        Self { versions: Versions::default(), release: "0.1.0".to_owned(), has_digest: None, doubts: Doubts::default() }
+        Self {
+            versions: Versions::default(),
+            release: "0.1.0".to_owned(),
+            has_digest: None,
+            doubts: Doubts::default(),
+            instance: None,
+            stamp: None,
+            highest: None,
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use super::{MemoryStore, state::State};
 use crate::rules::{
     epoch::{Era, Generation, forgotten::Forgotten, log::EpochLog},
     ids::{NodeId, RepositoryId},
+    sidecar::Inventory,
 };
 use crate::store::{
     Answer, EpochLogChange, EpochLogStore, LOST_AT_ONCE, ListedRepository, LostReplicas, Outcome, StoreOp,
@@ -30,6 +31,24 @@ impl EpochLogStore for MemoryStore {
             let on_record =
                 |change: &EpochLogChange| Some((change.node.clone(), state.epoch_logs.get(&change.node)?.clone()));
             changes.iter().filter_map(on_record).collect()
+        })
+    }
+
+    fn inventory<'a>(&'a self, node: &'a NodeId) -> Answer<'a, Option<Inventory>> {
+        self.call(StoreOp::EpochLogs, move |state| state.inventories.get(node).cloned())
+    }
+
+    fn inventory_record<'a>(
+        &'a self,
+        node: &'a NodeId,
+        inventory: &'a Inventory,
+        highest: RepositoryId,
+    ) -> Answer<'a, ()> {
+        self.call(StoreOp::EpochLogsRecord, move |state| {
+            state.repository_ids = state.repository_ids.max(highest.0);
+            if state.epoch_logs.contains_key(node) {
+                state.inventories.insert(node.clone(), inventory.clone());
+            }
         })
     }
 

@@ -16,6 +16,7 @@ use crate::rules::{
     labels::ClusterLabels,
     quorum::WriteQuorum,
     settings::{Profile, Settings},
+    sidecar::Inventory,
     time::{Age, DatabaseTime},
 };
 use crate::store::{
@@ -50,6 +51,7 @@ pub(super) struct State {
     pub(super) votes: BTreeMap<(SupervisorName, NodeId), Vote>,
     pub(super) storages: BTreeMap<NodeId, StorageRow>,
     pub(super) epoch_logs: BTreeMap<NodeId, EpochLog>,
+    pub(super) inventories: BTreeMap<NodeId, Inventory>,
     pub(super) repositories: BTreeMap<RepositoryId, Repository>,
     pub(super) replications: BTreeMap<ReplicationId, Queued>,
     /// The last number given to a queued replica.
@@ -220,6 +222,7 @@ impl State {
             votes: BTreeMap::new(),
             storages: BTreeMap::new(),
             epoch_logs: BTreeMap::new(),
+            inventories: BTreeMap::new(),
             repositories: BTreeMap::new(),
             replications: BTreeMap::new(),
             replication_ids: 0,

@@ -4,6 +4,7 @@ use super::{PostgresStore, json, notifications::write_call};
 use crate::rules::{
     epoch::{Epoch, Era, forgotten::Forgotten, log::EpochLog},
     ids::{EpochLogId, NodeId, RepositoryId},
+    sidecar::Inventory,
 };
 use crate::store::{
     Answer, EpochLogChange, EpochLogStore, ListedRepository, LostReplicas, RepositoryPage, StoreOp,
@@ -21,6 +22,15 @@ const LISTED: &str = "SELECT json_build_object('repositories', coalesce(json_agg
                       sr.generation)) FROM storage_repositories sr WHERE sr.repository_id = r.repository_id))), '[]'))::text \
                       AS document FROM repositories r \
                       WHERE repository_id = ANY (ARRAY(SELECT json_array_elements_text($1::json)::bigint))";
+
+const INVENTORY: &str =
+    "SELECT coalesce(max(inventory), 'null') AS document FROM epoch_logs WHERE virtual_storage = $1 AND storage = $2";
+
+/// Draws the ids, because only the owner of the sequence may set it. A gap of more than a million stems from ids that callers chose.
+const INVENTORY_RECORD: &str = "\
+WITH stored AS (UPDATE epoch_logs SET inventory = $3 WHERE virtual_storage = $1 AND storage = $2)
+SELECT count(nextval('repositories_repository_id_seq'))::text AS document
+FROM repositories_repository_id_seq, generate_series(last_value + is_called::integer, least($4, last_value + 1000000))";
 
 impl EpochLogStore for PostgresStore {
     fn epoch_logs(&self) -> Answer<'_, BTreeMap<NodeId, EpochLog>> {
@@ -45,6 +55,23 @@ impl EpochLogStore for PostgresStore {
             let wanted: Vec<_> = changes.iter().map(wanted).collect();
             let call = Statement::new("SELECT quorate_epoch_logs_record($1::json)::text AS document");
             records(op, self.document(op, call.text(json(op, &wanted)?)).await?)
+        })
+    }
+
+    fn inventory<'a>(&'a self, node: &'a NodeId) -> Answer<'a, Option<Inventory>> {
+        Box::pin(self.document(StoreOp::EpochLogs, Statement::new(INVENTORY).node(node)))
+    }
+
+    fn inventory_record<'a>(
+        &'a self,
+        node: &'a NodeId,
+        inventory: &'a Inventory,
+        highest: RepositoryId,
+    ) -> Answer<'a, ()> {
+        Box::pin(async move {
+            let op = StoreOp::EpochLogsRecord;
+            let call = Statement::new(INVENTORY_RECORD).node(node).text(json(op, inventory)?).bigint(highest.0);
+            self.document::<u64>(op, call).await.map(drop)
         })
     }
 

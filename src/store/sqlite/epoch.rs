@@ -4,7 +4,7 @@ use super::{
     SqliteStore,
     error::Failure,
     listing,
-    query::{Notice, Statement, document, encode, execute, notify, now},
+    query::{Notice, Statement, document, encode, execute, notify, now, optional},
     replication::lose_claims,
     repository::{admitted, save, set_primary},
 };
@@ -12,6 +12,7 @@ use crate::{
     rules::{
         epoch::{Epoch, Era, forgotten::Forgotten, log::EpochLog},
         ids::{EpochLogId, NodeId, RepositoryId},
+        sidecar::Inventory,
     },
     store::{
         Answer, EpochLogChange, EpochLogStore, LOST_AT_ONCE, ListedRepository, LostReplicas, StoreOp,
@@ -25,6 +26,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The era in force and the last epoch number issued. A copied file looks like the original: SQLite has no timelines.
 pub(super) const GIVEN: &str = "SELECT json_object('era', COALESCE((SELECT MAX(era) FROM eras), 1), 'number', value) \
                                 AS document FROM counters WHERE name = 'primary_epochs'";
+
+/// The counter has no row before the first repository. The aggregate then yields one without a `rowid`.
+const SKIP_IDS: &str = "INSERT OR REPLACE INTO sqlite_sequence (rowid, name, seq) \
+                        SELECT MAX(rowid), 'repositories', max(?1, COALESCE(MAX(seq), 0)) FROM sqlite_sequence \
+                        WHERE name = 'repositories'";
 
 /// Starts a new era if the current one is still `seen`. Returns the era in force.
 pub(super) fn raise_era(
@@ -131,6 +137,28 @@ impl EpochLogStore for SqliteStore {
             let mut on_record = read_logs(connection)?;
             on_record.retain(|node, _| changes.iter().any(|change| change.node == *node));
             Ok(on_record)
+        })
+    }
+
+    fn inventory<'a>(&'a self, node: &'a NodeId) -> Answer<'a, Option<Inventory>> {
+        let read = "SELECT inventory AS document FROM epoch_logs WHERE virtual_storage = ?1 AND storage = ?2";
+        let read = Statement::new(read).node(node);
+        self.read(StoreOp::EpochLogs, move |connection| optional(connection, StoreOp::EpochLogs, read))
+    }
+
+    fn inventory_record<'a>(
+        &'a self,
+        node: &'a NodeId,
+        inventory: &'a Inventory,
+        highest: RepositoryId,
+    ) -> Answer<'a, ()> {
+        let op = StoreOp::EpochLogsRecord;
+        let update = "UPDATE epoch_logs SET inventory = ?3 WHERE virtual_storage = ?1 AND storage = ?2";
+        let update = Statement::new(update).node(node);
+        let inventory = inventory.clone();
+        self.write(op, move |connection| {
+            execute(connection, Statement::new(SKIP_IDS).bigint(highest.0))?;
+            execute(connection, update.text(encode(op, &inventory)?)).map(drop)
         })
     }
 

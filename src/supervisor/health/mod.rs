@@ -19,6 +19,7 @@ use crate::{
         },
         health::{consensus::Consensus, evidence::Evidence, prober::Via, voter::SettingsInForce},
         ids::{NodeId, SupervisorName, Voter},
+        sidecar::Responder,
     },
     store::{ElectionStore, HealthStore},
     telemetry::Meter,
@@ -99,6 +100,9 @@ impl HealthProbe for Client {
     }
     fn fence_state(&self, via: Via, limit: Duration) -> BoxFuture<'static, Option<FenceState>> {
         self.0.borrow().fence_state(via, limit)
+    }
+    fn identify(&self, via: Via, limit: Duration) -> BoxFuture<'static, Option<(FenceState, Option<Responder>)>> {
+        self.0.borrow().identify(via, limit)
     }
     fn watch(&self) -> HealthStream {
         let mut client = self.0.subscribe();

@@ -3,11 +3,13 @@
 //! | file | job |
 //! |---|---|
 //! | `nodes` | adds, decommissions and removes nodes, and follows what other supervisors do to them |
+//! | `admission` | whether a sidecar may add itself |
 //! | `planning` | collects the facts for a plan, and stores its moves |
 //! | `mover` | the task that plans for dead and leaving nodes, and makes the steps of all moves |
 //! | `deletions` | the task that has nodes delete data |
 //! | `report` | what operators see |
 
+mod admission;
 mod deletions;
 mod mover;
 mod nodes;
@@ -143,6 +145,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             .filter(|(_, stored)| stored.state == NodeState::Leaving)
             .map(|(node, _)| node.clone())
             .collect()
+    }
+
+    pub(super) fn is_removed(&self, node: &NodeId) -> bool {
+        self.inner.placement.records.borrow().nodes.get(node).is_some_and(|stored| stored.state == NodeState::Removed)
     }
 
     /// Whether a node reports a disk that is filled beyond the watermark.

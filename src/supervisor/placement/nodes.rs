@@ -7,9 +7,10 @@ use crate::{
     rules::{
         address::NodeAddress,
         health::Verdict,
-        ids::{NodeId, Zone},
+        ids::{NodeId, RepositoryId, Zone},
         labels::LabelChange,
         placement::{MoveReason, PlacementSettings},
+        sidecar::Inventory,
     },
     store::{
         Store, StoreError,
@@ -95,6 +96,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             self.within(self.operation_store()?.label_set(&change)).await?;
             self.inner.shared.labels.send_modify(|known| known.apply(&change));
         }
+        if let Some(store) = self.inner.store.epoch_log_store().filter(|_| self.is_removed(node)) {
+            // Its deletions were given up, so it reports its data before the next repository is created.
+            self.within(store.inventory_record(node, &Inventory::RETURNED, RepositoryId(0))).await?;
+        }
         if is_changed {
             let is_leaving = self.leaving().contains(node) && self.node(node).is_some();
             let state = if is_leaving { NodeState::Leaving } else { NodeState::Active };
@@ -122,6 +127,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Checks [`Supervisor::remove_node`]. Changes nothing.
     pub async fn check_remove_node(&self, node: &NodeId) -> Result<(), PlacementError> {
+        if self.node(node).is_none() && self.forgotten_nodes(&node.virtual_storage).await?.contains(&node.storage) {
+            return Ok(());
+        }
         let report = self.placement_report().await?;
         let usage =
             report.nodes.iter().find(|one| one.node == *node).ok_or_else(|| Error::NodeNotFound(node.clone()))?;
@@ -135,6 +143,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Has all supervisors forget a decommissioned node, even if their files have it. Data that it has not deleted stays on its disk.
+    /// Also gives up a sidecar that a restored database has forgotten.
     /// Errors: [`PlacementError::Refused`] unless it can be switched off, [`Error::NodeNotFound`].
     pub async fn remove_node(&self, node: &NodeId) -> Result<(), PlacementError> {
         self.check_remove_node(node).await?;

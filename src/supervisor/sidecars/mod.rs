@@ -6,6 +6,8 @@
 mod backup;
 mod checks;
 mod control;
+mod creation;
+mod inventory;
 mod requests;
 mod silence;
 mod streams;

@@ -5,7 +5,7 @@ use crate::{
     actors::NodeHandle,
     rules::{
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
-        sidecar::{Details, Order, Report, SupervisorMessage, ToSidecar, Usage},
+        sidecar::{Details, Holding, Inventory, Order, Report, Roster, SupervisorMessage, ToSidecar, Usage, Versions},
     },
     supervisor::Supervisor,
 };
@@ -24,22 +24,32 @@ const NOT_CONNECTED: &str = "this supervisor has no connection to it";
 /// What a measurement returns. `None`: the service knows no sizes, or it was a command.
 type Sizes = Option<Vec<(RepositoryId, u64)>>;
 
+/// What has arrived for a command before its end.
+#[derive(Default)]
+pub(super) struct Collected {
+    pub(super) sizes: Sizes,
+    pub(super) holdings: Vec<Holding>,
+}
+
 /// The configured sidecars.
 #[derive(Default)]
 pub(in crate::supervisor) struct Streams {
     sidecars: Mutex<BTreeMap<VirtualStorage, BTreeMap<NodeId, Sidecar>>>,
+    /// Also of nodes that are no longer configured. Locked after `sidecars`.
+    rosters: Mutex<BTreeMap<VirtualStorage, Roster>>,
     pub(super) permits: CheckPermits,
 }
 
 pub(super) struct Sidecar {
     /// `None` between two streams.
     pub(super) outgoing: Option<mpsc::Sender<SupervisorMessage>>,
-    /// Each with the sizes that have arrived for it.
-    pub(super) commands: BTreeMap<u64, (oneshot::Sender<Result<Sizes, String>>, Sizes)>,
+    pub(super) commands: BTreeMap<u64, (oneshot::Sender<Result<Collected, String>>, Collected)>,
     last_command: u64,
     pub(super) report: Result<Report, String>,
     /// Of the last report, also after its stream has ended.
     pub(super) details: Details,
+    /// As read or taken during this stream.
+    pub(super) inventory: Option<Inventory>,
 }
 
 impl Sidecar {
@@ -50,7 +60,14 @@ impl Sidecar {
             last_command: 0,
             report: Err(NOT_CONNECTED.to_owned()),
             details: Details::default(),
+            inventory: None,
         }
+    }
+
+    /// The version of its stream, once it has reported.
+    fn version(&self) -> Result<u32, String> {
+        self.report.as_ref()?;
+        Versions::negotiate(Versions::OWN, self.details.versions)
     }
 
     fn send(&self, message: ToSidecar) -> Option<()> {
@@ -91,6 +108,33 @@ impl Streams {
         reporting.map(|(node, sidecar)| (node.clone(), sidecar.details.clone())).collect()
     }
 
+    pub(super) fn version(&self, node: &NodeId) -> Result<u32, String> {
+        self.with(node, |sidecar| Some(sidecar.version())).ok_or(NOT_CONNECTED)?
+    }
+
+    pub(super) fn inventory(&self, node: &NodeId) -> Option<Inventory> {
+        self.with(node, |sidecar| sidecar.inventory.clone())
+    }
+
+    pub(super) fn roster(&self, of: &VirtualStorage) -> Roster {
+        self.rosters.lock().unwrap_or_else(PoisonError::into_inner).get(of).cloned().unwrap_or_default()
+    }
+
+    /// Takes in what a sidecar has seen, and tells all sidecars what is new. One that misses it hears it from its peers.
+    pub(super) fn observe(&self, of: &VirtualStorage, seen: &Roster) {
+        let all = self.all();
+        let news =
+            self.rosters.lock().unwrap_or_else(PoisonError::into_inner).entry(of.clone()).or_default().merge(seen);
+        if news.0.is_empty() {
+            return;
+        }
+        for sidecar in all.get(of).into_iter().flat_map(BTreeMap::values) {
+            if let (Some(outgoing), Ok(2..)) = (&sidecar.outgoing, sidecar.version()) {
+                _ = outgoing.try_send(SupervisorMessage::Seen(news.clone()));
+            }
+        }
+    }
+
     /// The repositories that serve no call, each with the sidecar that says so.
     pub(in crate::supervisor) fn blocked(&self) -> BTreeSet<(RepositoryId, Storage)> {
         let all = self.all();
@@ -122,11 +166,20 @@ impl Streams {
 
     /// Sends the message for a number, and waits until that is done. Has no deadline, and ends with the stream.
     pub(super) async fn request(&self, node: &NodeId, message: impl FnOnce(u64) -> ToSidecar) -> Result<Sizes, String> {
+        Ok(self.exchange(node, |number| SupervisorMessage::V1(message(number))).await?.sizes)
+    }
+
+    /// The same for a message of any version that the sidecar speaks.
+    pub(super) async fn exchange(
+        &self,
+        node: &NodeId,
+        message: impl FnOnce(u64) -> SupervisorMessage,
+    ) -> Result<Collected, String> {
         let (sender, done) = oneshot::channel();
         let number = self.with(node, |sidecar| {
             sidecar.last_command = sidecar.last_command.wrapping_add(1);
-            sidecar.send(message(sidecar.last_command))?;
-            sidecar.commands.insert(sidecar.last_command, (sender, None));
+            sidecar.outgoing.as_ref()?.try_send(message(sidecar.last_command)).ok()?;
+            sidecar.commands.insert(sidecar.last_command, (sender, Collected::default()));
             Some(sidecar.last_command)
         });
         let _awaited = Awaited(self, node, number.ok_or(NOT_CONNECTED)?);

@@ -53,8 +53,20 @@ pub(crate) struct EpochLogs {
     pub(crate) lost: watch::Sender<BTreeMap<NodeId, Unrecorded>>,
     /// Sidecars that have never served, so that their logs are not recorded. They can tell why.
     pub(crate) new_sidecars: watch::Sender<BTreeSet<NodeId>>,
+    /// Whether the records were read since the start.
+    pub(super) is_read: watch::Sender<bool>,
+    probed: watch::Sender<BTreeMap<NodeId, Probed>>,
     replaced: watch::Sender<BTreeMap<NodeId, Replaced>>,
     fences: watch::Sender<Fences>,
+}
+
+/// Who serves at a node's address, by the last probe.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Probed {
+    /// This instance of its sidecar.
+    Instance(u64),
+    /// Another node, for this reason.
+    WrongNode(String),
 }
 
 /// A log that was replaced after a loss of data.
@@ -84,6 +96,19 @@ impl EpochLogs {
         self.fences.borrow().0.get(node)?.upgrade()
     }
 
+    pub(crate) fn probed(&self, node: &NodeId) -> Option<Probed> {
+        self.probed.borrow().get(node).cloned()
+    }
+
+    pub(super) fn set_probed(&self, node: &NodeId, probed: Option<Probed>) {
+        if self.probed(node) != probed {
+            self.probed.send_modify(|all| match probed {
+                Some(probed) => drop(all.insert(node.clone(), probed)),
+                None => drop(all.remove(node)),
+            });
+        }
+    }
+
     /// Takes over records of the database. Returns the nodes whose log was replaced.
     pub(crate) fn on_record(&self, logs: BTreeMap<NodeId, EpochLog>) -> Vec<NodeId> {
         let mut nodes = Vec::new();
@@ -96,6 +121,7 @@ impl EpochLogs {
             }
         }
         self.recorded.send_modify(|recorded| recorded.extend(logs));
+        self.is_read.send_replace(true);
         nodes
     }
 

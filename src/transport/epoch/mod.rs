@@ -13,7 +13,7 @@ use super::{HealthProbe, HealthStream, LatestRecords};
 use crate::rules::{
     epoch::{
         forgotten::RecordsQuery,
-        log::FenceState,
+        log::{EpochLog, FenceState},
         reports::{FenceReport, Reported},
     },
     health::{
@@ -21,10 +21,10 @@ use crate::rules::{
         prober::Via,
     },
     ids::{ClusterId, NodeId},
-    sidecar::is_sidecar,
+    sidecar::{Responder, is_sidecar, wrong_node},
 };
 use futures_util::future::BoxFuture;
-use logs::EpochLogs;
+use logs::{EpochLogs, Probed};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -53,7 +53,7 @@ struct Inner {
 /// The fence's last answer.
 #[derive(Debug, Clone, Copy, Default)]
 struct Last {
-    /// Whether the fence belongs to another cluster.
+    /// Whether the fence belongs to another cluster or another node.
     foreign: bool,
     /// Whether it has answered since the node last failed.
     is_current: bool,
@@ -72,6 +72,12 @@ impl Fences {
         if report.is_foreign(&self.cluster) {
             return true;
         }
+        self.note_epoch(node, report);
+        false
+    }
+
+    /// Takes the highest epoch from a report of this cluster.
+    pub(crate) fn note_epoch(&self, node: &NodeId, report: &FenceReport) {
         if let Some(epoch) = report.plausible_epoch() {
             let reported = Reported { node: node.clone(), epoch };
             self.highest.send_if_modified(|highest| {
@@ -82,7 +88,6 @@ impl Fences {
                 exceeds
             });
         }
-        false
     }
 }
 
@@ -92,6 +97,23 @@ impl Inner {
         if state.log.and_then(|log| log.id).as_ref().is_some_and(is_sidecar) {
             self.logs.new_sidecars.send_if_modified(|nodes| nodes.insert(self.node.clone()));
         }
+    }
+
+    /// Publishes who has responded, and returns whether that is another node.
+    async fn is_wrong_node(&self, log: Option<&EpochLog>, responder: Option<Responder>) -> bool {
+        let is_of_sidecar = log.and_then(|log| log.id.as_ref()).is_some_and(is_sidecar);
+        if is_of_sidecar {
+            // The first record of a name must not be the disk of another.
+            _ = self.logs.is_read.subscribe().wait_for(|is_read| *is_read).await;
+        }
+        let why = log.and_then(|log| wrong_node(&self.node, responder.as_ref(), log, &self.logs.recorded.borrow()));
+        let is_wrong = why.is_some();
+        let instance = responder.map(|responder| Probed::Instance(responder.instance));
+        self.logs.set_probed(&self.node, why.map(Probed::WrongNode).or(instance));
+        if is_wrong && is_of_sidecar {
+            self.logs.new_sidecars.send_if_modified(|nodes| nodes.insert(self.node.clone()));
+        }
+        is_wrong
     }
 
     /// The result for a serving node if its fence did not answer in time.
@@ -115,6 +137,7 @@ impl HealthProbe for FencedProbe {
             let evidence = inner.probe.check(via, limit).await;
             if evidence != Evidence::Serving {
                 inner.last.send_modify(|last| last.is_current = false);
+                inner.logs.set_probed(&inner.node, None);
                 if evidence == Evidence::Hard(Hard::NotServing) && inner.logs.of(&inner.node).is_none() {
                     tokio::spawn(inner.look_for_sidecar(limit));
                 }
@@ -124,10 +147,14 @@ impl HealthProbe for FencedProbe {
             let recorded = inner.logs.of(&inner.node);
             // Half of the remaining time, so that the probe itself still ends in time.
             let left = || limit.saturating_sub(began.elapsed()) / 2;
-            let Ok(Some(state)) = timeout(left(), inner.probe.fence_state(via, left())).await else {
+            let Ok(Some((state, responder))) = timeout(left(), inner.probe.identify(via, left())).await else {
                 return inner.evidence_without_fence(recorded.is_some());
             };
             let foreign = inner.fences.is_foreign_report(&inner.node, &state.report);
+            let Ok(is_wrong) = timeout(left(), inner.is_wrong_node(state.log.as_ref(), responder)).await else {
+                return Evidence::Ours(LocalFault::Stalled);
+            };
+            let foreign = foreign || is_wrong;
             inner.last.send_replace(Last { foreign, is_current: true });
             if state.log.is_none() {
                 inner.logs.new_sidecars.send_if_modified(|nodes| nodes.remove(&inner.node));
@@ -155,7 +182,9 @@ impl HealthProbe for FencedProbe {
         self.0.probe.cause(evidence)
     }
     fn reason(&self, evidence: Evidence) -> &'static str {
-        self.0.probe.reason(evidence)
+        let is_wrong = evidence == Evidence::Misconfigured(Misconfigured::ForeignFence)
+            && matches!(self.0.logs.probed(&self.0.node), Some(Probed::WrongNode(_)));
+        if is_wrong { "wrong_node" } else { self.0.probe.reason(evidence) }
     }
     fn name_resolves(&self, limit: Duration) -> BoxFuture<'static, bool> {
         self.0.probe.name_resolves(limit)
@@ -165,6 +194,9 @@ impl HealthProbe for FencedProbe {
     }
     fn fence_state(&self, via: Via, limit: Duration) -> BoxFuture<'static, Option<FenceState>> {
         self.0.probe.fence_state(via, limit)
+    }
+    fn identify(&self, via: Via, limit: Duration) -> BoxFuture<'static, Option<(FenceState, Option<Responder>)>> {
+        self.0.probe.identify(via, limit)
     }
     fn latest_records(&self, query: RecordsQuery, limit: Duration) -> BoxFuture<'static, LatestRecords> {
         self.0.probe.latest_records(query, limit)

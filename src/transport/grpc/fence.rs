@@ -3,7 +3,10 @@
 use super::connection::Connection;
 use crate::{
     fencing,
-    rules::epoch::{Epoch, log::FenceState},
+    rules::{
+        epoch::{Epoch, log::FenceState},
+        sidecar::Responder,
+    },
     transport::NodeAddress,
 };
 use std::time::Duration;
@@ -61,15 +64,15 @@ impl FenceSupport {
         node: &NodeAddress,
         connection: Connection,
         limit: Duration,
-    ) -> Option<FenceState> {
+    ) -> Option<(FenceState, Option<Responder>)> {
         let known = *self.known.borrow();
         if known.paused_until.is_some_and(|until| Instant::now() < until) {
-            return (known.has_fence == Some(false)).then(FenceState::default);
+            return (known.has_fence == Some(false)).then(|| (FenceState::default(), None));
         }
         self.known.send_modify(|known| known.asked(Instant::now()));
         let (several, advertised) = (connection.is_several(), connection.advertised());
         match fencing::describe(connection, limit).await {
-            Ok(fencing::Description { mut state, checks_token }) => {
+            Ok(fencing::Description { mut state, checks_token, responder }) => {
                 advertised.set_checks_token(checks_token);
                 self.known.send_replace(KnownFence { has_fence: Some(true), ..KnownFence::default() });
                 let report = &state.report;
@@ -81,14 +84,14 @@ impl FenceSupport {
                 }
                 // Each machine has its own log, and the next answer may come from another one.
                 state.log.take_if(|_| several);
-                Some(state)
+                Some((state, responder))
             }
             Err(status) => {
                 if status.code() == Code::Unimplemented {
                     advertised.set_checks_token(false);
                     let paused_until = Some(Instant::now() + MISSING_TTL);
                     self.known.send_replace(KnownFence { has_fence: Some(false), unanswered: 0, paused_until });
-                    return Some(FenceState::default());
+                    return Some((FenceState::default(), None));
                 }
                 if status.code() == Code::Unauthenticated {
                     // The next process at this address may expect Gitaly's signature.

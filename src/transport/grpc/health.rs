@@ -20,6 +20,7 @@ use crate::{
             prober::Via,
             stream::HealthStreamEvent,
         },
+        sidecar::Responder,
     },
     support::tls::ClientCertificate,
     transport::{HealthProbe, HealthStream, LatestRecords},
@@ -147,6 +148,11 @@ impl HealthProbe for GrpcProbe {
     }
 
     fn fence_state(&self, via: Via, limit: Duration) -> BoxFuture<'static, Option<FenceState>> {
+        let identified = self.identify(via, limit);
+        Box::pin(async move { Some(identified.await?.0) })
+    }
+
+    fn identify(&self, via: Via, limit: Duration) -> BoxFuture<'static, Option<(FenceState, Option<Responder>)>> {
         let inner = Arc::clone(&self.0);
         Box::pin(async move {
             let connection = match via {

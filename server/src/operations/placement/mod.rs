@@ -97,7 +97,15 @@ impl Request for PlacementRequest {
     async fn prepare<C: Clone + Send + Sync + 'static>(self, context: Context<C>) -> Result<Prepared, Refusal> {
         match self.operation {
             PlacementOperation::AddNode { node, virtual_storage, address, zone } => {
-                nodes::add(context.supervisor, &node, virtual_storage.as_deref(), address, zone.as_deref()).await
+                nodes::add(
+                    context.supervisor,
+                    &node,
+                    virtual_storage.as_deref(),
+                    address,
+                    zone.as_deref(),
+                    self.reason.as_deref(),
+                )
+                .await
             }
             PlacementOperation::Decommission { node, virtual_storage, cancel } => {
                 nodes::decommission(context.supervisor, &node, virtual_storage.as_deref(), cancel).await

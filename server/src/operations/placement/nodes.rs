@@ -3,12 +3,13 @@
 use super::{extent, lines};
 use crate::{
     api::{Refusal, target},
+    model::JOIN_REASON,
     operations::jobs::{Prepared, done, parsed},
     words::count,
 };
 use quorate::{
     Error, Supervisor,
-    placement::NodeUsage,
+    placement::{NodeUsage, PlacementError},
     rules::ids::{NodeId, Zone},
 };
 
@@ -18,10 +19,14 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
     virtual_storage: Option<&str>,
     address: String,
     zone: Option<&str>,
+    reason: Option<&str>,
 ) -> Result<Prepared, Refusal> {
     let node = NodeId::new(target::virtual_storage(virtual_storage, &at)?, parsed("node", name)?);
     let (zone, storage) = (zone.map(|zone| parsed::<Zone>("zone", zone)).transpose()?, node.storage.clone());
     let is_changed = at.check_add_node(&node, &address).await?;
+    if is_changed && reason == Some(JOIN_REASON) {
+        at.check_join(&node, &address).await?;
+    }
     if !is_changed && zone.as_ref().is_none_or(|zone| at.labels().zones.get(&node) == Some(zone)) {
         return Ok(Prepared::nothing(format!("{storage} is at {address} already.")));
     }
@@ -88,7 +93,7 @@ pub(super) async fn decommission<C: Clone + Send + Sync + 'static>(
         }
         (false, false) => {
             let plans = match at.plan_decommission(&node).await {
-                Err(quorate::placement::PlacementError::Failed(Error::NodeNotFound(_))) => {
+                Err(PlacementError::Failed(Error::NodeNotFound(_))) => {
                     return Err(target::no_node(name, &at));
                 }
                 planned => [planned?],
@@ -110,11 +115,18 @@ pub(super) async fn remove<C: Clone + Send + Sync + 'static>(
     name: &str,
     virtual_storage: Option<&str>,
 ) -> Result<Prepared, Refusal> {
-    let (node, Some(usage)) = known(&at, name, virtual_storage).await? else { return Err(target::no_node(name, &at)) };
-    at.check_remove_node(&node).await?;
-    let left = count(usage.deletions, "repository", "repositories");
-    let left =
-        if usage.deletions > 0 { format!(" The data of {left} stays on its disk: wipe that.") } else { String::new() };
+    let (node, usage) = known(&at, name, virtual_storage).await?;
+    match at.check_remove_node(&node).await {
+        Err(PlacementError::Failed(Error::NodeNotFound(_))) => return Err(target::no_node(name, &at)),
+        checked => checked?,
+    }
+    let left = match usage.map(|usage| usage.deletions) {
+        None => " The database does not know this node: all data on it is given up.".to_owned(),
+        Some(0) => String::new(),
+        Some(left) => {
+            format!(" The data of {} stays on its disk: wipe that.", count(left, "repository", "repositories"))
+        }
+    };
     let text = format!("All supervisors forget {}.{left}", node.storage);
     Ok(Prepared::refusable(text.clone(), "decommissioned".to_owned(), async move {
         at.remove_node(&node).await?;

@@ -1,0 +1,1 @@
+ALTER TABLE epoch_logs DROP COLUMN inventory;

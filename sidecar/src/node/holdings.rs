@@ -1,0 +1,163 @@
+//! Tells a supervisor what this node has at a path, by its log and by the sizes that its service reports.
+
+use super::Node;
+use crate::{Snapshots, protocol::History, store::Store};
+use futures_util::{TryStreamExt as _, future::ready};
+use quorate::rules::sidecar::{Holding, HoldingsQuery, Inventory};
+use std::{io, sync::Arc, time::Duration};
+use tokio::{
+    sync::{Mutex, watch},
+    time::{Instant, timeout},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The number of paths that are read at a time.
+const PAGE: usize = 500;
+/// How long the creation of a repository waits for the service's sizes.
+const LISTING_MAX: Duration = Duration::from_secs(1);
+/// Listings for creations take a tenth of the time at most, once they have used up [`BURST`].
+const PAUSE_FACTOR: u32 = 10;
+const BURST: Duration = Duration::from_secs(2);
+
+/// The paths for which the service last reported a size. It can only list all, which is too slow for each of many creations.
+#[derive(Default)]
+pub(super) struct SizedPaths {
+    /// Sorted.
+    hashes: watch::Sender<Arc<[u64]>>,
+    /// When the listings for creations so far are paid for.
+    rested_at: Mutex<Option<Instant>>,
+}
+
+impl SizedPaths {
+    /// Lists them, and returns the sum of their sizes.
+    pub(super) async fn list(&self, snapshots: &dyn Snapshots) -> io::Result<u64> {
+        let mut hashes = Vec::new();
+        let add = |sum: u64, (path, bytes): (String, u64)| {
+            hashes.extend((bytes > 0).then(|| xxh3_64(path.as_bytes())));
+            ready(Ok(sum.saturating_add(bytes)))
+        };
+        let sum = snapshots.sizes().try_fold(0, add).await?;
+        hashes.sort_unstable();
+        self.hashes.send_replace(hashes.into());
+        Ok(sum)
+    }
+
+    /// Lists them if the time budget allows it. Returns whether it has.
+    async fn refresh(&self, snapshots: &dyn Snapshots) -> bool {
+        let mut rested_at = self.rested_at.lock().await;
+        let began = Instant::now();
+        let rested = rested_at.map_or(began, |rested| rested.max(began));
+        if rested > began + BURST {
+            return false;
+        }
+        let listed = timeout(LISTING_MAX, self.list(snapshots)).await;
+        *rested_at = Some(rested + began.elapsed() * PAUSE_FACTOR);
+        matches!(listed, Ok(Ok(_)))
+    }
+
+    fn contains(&self, path: &str) -> bool {
+        self.hashes.borrow().binary_search(&xxh3_64(path.as_bytes())).is_ok()
+    }
+}
+
+fn load(store: &Store, paths: Vec<String>) -> io::Result<Vec<Holding>> {
+    let holding = |path: String| {
+        let (_, stored) = store.load(&path)?;
+        Ok(Holding {
+            path,
+            position: stored.history.as_ref().map(History::head).or(stored.durable.inherited),
+            is_certain: stored.durable.doubt.is_none() && !stored.has_intent,
+            claim: stored.durable.fence,
+            has_size: false,
+        })
+    };
+    paths.into_iter().map(holding).collect()
+}
+
+pub(super) async fn find(node: &Node, query: HoldingsQuery) -> io::Result<Vec<Holding>> {
+    let shared = &node.engine.shared;
+    match query {
+        HoldingsQuery::After(path) => {
+            shared.blocking(move |store| load(store, store.paths_after(path.as_deref(), PAGE)?)).await
+        }
+        HoldingsQuery::Unlogged => unlogged(node).await,
+        HoldingsQuery::Paths(paths) => {
+            let is_fresh = node.meter.sized.refresh(&*node.meter.snapshots).await;
+            let mut holdings = shared.blocking(move |store| load(store, paths)).await?;
+            for held in &mut holdings {
+                // An earlier listing may have data that this sidecar has deleted since.
+                held.has_size = (is_fresh || held.claim.is_none()) && node.meter.sized.contains(&held.path);
+            }
+            holdings.retain(|held| held.claim.is_some() || held.has_data());
+            Ok(holdings)
+        }
+    }
+}
+
+async fn unlogged(node: &Node) -> io::Result<Vec<Holding>> {
+    let sized = node.meter.snapshots.sizes().try_filter_map(|(path, bytes)| ready(Ok((bytes > 0).then_some(path))));
+    let mut pages = sized.try_chunks(PAGE);
+    let mut found = Vec::new();
+    while found.len() <= Inventory::PATHS_MAX {
+        let paths = match pages.try_next().await.map_err(|failed| failed.1) {
+            Ok(Some(paths)) => paths,
+            Err(error) if error.kind() != io::ErrorKind::Unsupported => return Err(error),
+            Ok(None) | Err(_) => break,
+        };
+        let holdings = node.engine.shared.blocking(move |store| load(store, paths)).await?;
+        found.extend(
+            holdings.into_iter().filter(|held| held.position.is_none()).map(|held| Holding { has_size: true, ..held }),
+        );
+    }
+    found.truncate(Inventory::PATHS_MAX + 1);
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Data, Settings, Sidecar};
+    use futures_util::{
+        FutureExt as _, StreamExt as _,
+        future::{BoxFuture, pending},
+        stream::{self, BoxStream},
+    };
+    use std::convert::Infallible;
+
+    /// Takes 100 ms to list its sizes, and does nothing else.
+    struct Service;
+
+    impl Snapshots for Service {
+        fn sizes(&self) -> BoxStream<'static, io::Result<(String, u64)>> {
+            let sizes = stream::iter([("old", 7), ("empty", 0)].map(|(path, bytes)| Ok((path.to_owned(), bytes))));
+            tokio::time::sleep(Duration::from_millis(100)).map(|()| sizes).flatten_stream().boxed()
+        }
+        fn export(&self, _: &str) -> Data {
+            stream::pending().boxed()
+        }
+        fn import(&self, _: &str, _: Data) -> BoxFuture<'static, io::Result<()>> {
+            pending().boxed()
+        }
+        fn remove(&self, _: &str) -> BoxFuture<'static, io::Result<()>> {
+            pending().boxed()
+        }
+        fn digest(&self, _: &str) -> BoxFuture<'static, io::Result<bytes::Bytes>> {
+            pending().boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn data_without_a_log_is_found_and_many_creations_share_a_listing() {
+        let directory = tempfile::tempdir().unwrap();
+        let routes = tower::service_fn(async |_| Ok::<_, Infallible>(http::Response::new(tonic::body::Body::empty())));
+        let settings = Settings::new("g1".parse().unwrap(), directory.path().into());
+        let sidecar = Sidecar::open(settings, routes, Some(Arc::new(Service))).unwrap();
+        let paths = HoldingsQuery::Paths(["new", "old", "empty"].map(str::to_owned).into());
+        let old = [Holding { path: "old".to_owned(), claim: None, position: None, is_certain: true, has_size: true }];
+        let began = Instant::now();
+        for query in std::iter::repeat_n(paths, 100).chain([HoldingsQuery::Unlogged]) {
+            assert_eq!(find(&sidecar.node, query).await.unwrap(), old);
+        }
+        assert!(began.elapsed() < Duration::from_secs(1), "{:?} on the paused clock", began.elapsed());
+    }
+}

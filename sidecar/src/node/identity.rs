@@ -1,0 +1,304 @@
+//! Stores this process's stamps and remembers those of the others, by the rules of [`Lineage`] and [`Sightings`].
+//!
+//! A process that hears of a stamp which its disk lacks is **displaced**: it closes all connections, and neither serves nor replicates. It forks
+//! at once if that stamp is an earlier process's. From a later one it takes the name back only if a supervisor goes on watching this one.
+
+use super::{
+    health::{Cause, Health},
+    identity_files::{ClusterMemory, Files},
+    membership::NO_SUPERVISOR,
+};
+use crate::mailbox::random;
+use quorate::{
+    elsewhere,
+    rules::{
+        backoff::Backoff,
+        epoch::Epoch,
+        ids::{ClusterId, EpochLogId, Storage},
+        sidecar::{Details, Lineage, Responder, Roster, Sightings, Stamp},
+    },
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, SystemTime},
+};
+use tokio::{
+    sync::{Notify, OwnedMutexGuard, watch},
+    time::{Instant, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+/// The pause between two stamps. A copy of the disk is noticed if its original has been seen for this long afterwards.
+const TICK: Duration = Duration::from_millis(500);
+/// How long a displaced process waits before it takes its name back. Two take turns while supervisors disagree about the address.
+const RECLAIM: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+const DISPLACED: &str =
+    "another process has run under its name: stop one of them, and give all supervisors the same address";
+
+pub(super) struct Identity {
+    pub(super) responder: Responder,
+    /// The identity of the epoch log, without a fork.
+    disk: EpochLogId,
+    state: Mutex<State>,
+    /// Locked from the choice of the next stamp until it is published.
+    files: Arc<tokio::sync::Mutex<Files>>,
+    /// The last one on disk. `None` until a supervisor has accepted this process.
+    stamp: watch::Sender<Option<Stamp>>,
+    hurry: Notify,
+    health: Arc<Health>,
+}
+
+struct State {
+    lineage: Lineage,
+    log: EpochLogId,
+    roster: Roster,
+    highest: Option<Epoch>,
+    displacement: Option<Displacement>,
+    reclaim: Backoff,
+    /// Cancelled by a displacement.
+    connections: CancellationToken,
+    /// Ends the streams to and from each peer.
+    streams: BTreeMap<Storage, CancellationToken>,
+}
+
+struct Displacement {
+    /// A supervisor that still watches this process then makes it fork.
+    until: Instant,
+    may_fork: bool,
+}
+
+/// What each side of a stream between sidecars says first.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Introduction {
+    pub(super) name: Storage,
+    pub(super) stamp: Stamp,
+    /// Of the other side's name.
+    pub(super) seen: Sightings,
+}
+
+fn unix_millis() -> u64 {
+    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(0)
+}
+
+impl State {
+    fn seen(&self, name: &Storage) -> Sightings {
+        self.roster.0.get(name).cloned().unwrap_or_default()
+    }
+
+    fn disconnect(&mut self, peer: &Storage) {
+        if let Some(streams) = self.streams.remove(peer) {
+            streams.cancel();
+        }
+    }
+}
+
+impl Identity {
+    /// `highest`: of the epoch log `disk`.
+    pub(super) fn open(
+        name: Storage,
+        directory: &Path,
+        disk: EpochLogId,
+        highest: Option<Epoch>,
+        health: Arc<Health>,
+    ) -> io::Result<Self> {
+        let files = Files::open(directory);
+        let lineage = match files.read_lineage() {
+            Ok(Some(lineage)) => lineage,
+            Ok(None) if highest.is_none() => Lineage::of_new_disk(unix_millis()),
+            // A disk from before the upgrade, or a copy of one.
+            Ok(None) => Lineage::default(),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                tracing::error!(%error, "the disk may be an outdated copy, so its replicas count as lost");
+                Lineage::forked(unix_millis(), random())
+            }
+            Err(error) => return Err(error),
+        };
+        let state = State {
+            log: lineage.log(&disk),
+            lineage,
+            roster: Roster::default(),
+            highest: None,
+            displacement: None,
+            reclaim: RECLAIM,
+            connections: CancellationToken::new(),
+            streams: BTreeMap::new(),
+        };
+        Ok(Self {
+            responder: Responder { storage: name, instance: random() },
+            disk,
+            state: Mutex::new(state),
+            files: Arc::new(files.into()),
+            stamp: watch::Sender::new(None),
+            hurry: Notify::new(),
+            health,
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn log(&self) -> EpochLogId {
+        self.state().log.clone()
+    }
+
+    pub(super) fn stamps(&self) -> watch::Receiver<Option<Stamp>> {
+        self.stamp.subscribe()
+    }
+
+    /// Its stamp, if this process holds the node's name.
+    pub(super) fn holder(&self) -> Result<Stamp, &'static str> {
+        if self.state().displacement.is_some() {
+            return Err(DISPLACED);
+        }
+        self.stamp.borrow().ok_or(NO_SUPERVISOR)
+    }
+
+    /// Ends a connection that is accepted now, so that its client resolves the node's address again.
+    pub(super) fn until_displaced(&self) -> impl Future<Output = ()> + use<> {
+        self.state().connections.child_token().cancelled_owned()
+    }
+
+    pub(super) fn describe(&self, details: &mut Details) {
+        details.instance = Some(self.responder.instance);
+        details.stamp = *self.stamp.borrow();
+        details.highest = self.state().highest;
+    }
+
+    /// A supervisor takes this process for the node. The first one makes it claim the name.
+    pub(super) async fn greet(&self, cluster: &ClusterId, roster: &Roster) -> io::Result<()> {
+        self.observe(roster);
+        if self.stamp.borrow().is_some() {
+            return Ok(());
+        }
+        let mut files = Arc::clone(&self.files).lock_owned().await;
+        if files.memory.cluster.as_ref() != Some(cluster) {
+            files.memory = ClusterMemory { cluster: Some(cluster.clone()), ..ClusterMemory::default() };
+        }
+        self.observe(&Roster(files.memory.nodes.iter().map(|name| (name.clone(), Sightings::default())).collect()));
+        self.note_highest(files.memory.highest);
+        self.store_next_stamp(files).await
+    }
+
+    pub(super) fn note_highest(&self, epoch: Option<Epoch>) {
+        let mut state = self.state();
+        state.highest = state.highest.max(epoch);
+    }
+
+    /// A supervisor that knows the current addresses watches this process.
+    pub(super) fn note_watched(&self) {
+        if let Some(displacement) = &mut self.state().displacement {
+            displacement.may_fork |= Instant::now() >= displacement.until;
+        }
+    }
+
+    /// Takes in what others have seen, and ends the streams of processes that have lost their names.
+    pub(super) fn observe(&self, roster: &Roster) {
+        let mut state = self.state();
+        for (name, sightings) in &roster.0 {
+            let former = state.seen(name).holder();
+            state.roster.merge(&Roster::of(name.clone(), sightings.clone()));
+            if former.is_some_and(|former| !state.seen(name).is_holder(former)) {
+                state.disconnect(name);
+            }
+        }
+        self.check_own_name(&mut state);
+    }
+
+    fn check_own_name(&self, state: &mut State) {
+        let Some(own) = self.stamp.borrow().filter(|_| state.displacement.is_none()) else { return };
+        let Some(rival) = state.lineage.lacks(&state.seen(&self.responder.storage)) else { return };
+        let until = Instant::now() + state.reclaim.pause();
+        state.displacement = Some(Displacement { until, may_fork: rival < own });
+        state.streams.clear();
+        std::mem::take(&mut state.connections).cancel();
+        self.health.set(Cause::Displacement, Some(DISPLACED.to_owned()));
+        self.hurry.notify_one();
+    }
+
+    /// What this sidecar knows beyond a supervisor's roster, of the names that `is_asked`.
+    pub(super) fn beyond(&self, theirs: &Roster, is_asked: impl Fn(&Storage) -> bool) -> Roster {
+        let is_news = |(name, own): &(&Storage, &Sightings)| {
+            is_asked(name) && theirs.0.get(*name).is_none_or(|known| known.clone().merge(own))
+        };
+        Roster(self.state().roster.0.iter().filter(is_news).map(|(name, own)| (name.clone(), own.clone())).collect())
+    }
+
+    pub(super) fn introduce(&self, to: &Storage) -> Result<Introduction, &'static str> {
+        Ok(Introduction { name: self.responder.storage.clone(), stamp: self.holder()?, seen: self.state().seen(to) })
+    }
+
+    /// Returns what ends a new stream with this peer; `None` unless both sides hold their names. The former release has no introduction.
+    pub(super) fn meet(&self, peer: &Storage, introduction: Option<&Introduction>) -> Option<CancellationToken> {
+        if let Some(Introduction { stamp, seen, .. }) = introduction {
+            self.observe(&Roster(
+                [(peer.clone(), (*stamp).into()), (self.responder.storage.clone(), seen.clone())].into(),
+            ));
+        }
+        let state = &mut *self.state();
+        if state.displacement.is_some() || introduction.is_some_and(|other| !state.seen(peer).is_holder(other.stamp)) {
+            return None;
+        }
+        Some(state.streams.entry(peer.clone()).or_insert_with(|| state.connections.child_token()).child_token())
+    }
+
+    /// Ends the streams to and from a peer.
+    pub(super) fn disconnect(&self, peer: &Storage) {
+        self.state().disconnect(peer);
+    }
+
+    /// Stores stamps until the sidecar is dropped.
+    pub(super) async fn keep(self: Arc<Self>) {
+        _ = self.stamps().wait_for(Option::is_some).await;
+        loop {
+            _ = timeout(TICK, self.hurry.notified()).await;
+            // The node's health shows an error.
+            _ = self.store_next_stamp(Arc::clone(&self.files).lock_owned().await).await;
+        }
+    }
+
+    async fn store_next_stamp(&self, mut files: OwnedMutexGuard<Files>) -> io::Result<()> {
+        let (next, memory) = {
+            let state = self.state();
+            let mut next = state.lineage.clone();
+            if self.stamp.borrow().is_none() || state.displacement.as_ref().is_some_and(|known| known.may_fork) {
+                next.claim(&state.seen(&self.responder.storage), unix_millis(), random());
+            } else {
+                next.tick();
+            }
+            let nodes = state.roster.0.keys().cloned().collect();
+            (next, ClusterMemory { cluster: files.memory.cluster.clone(), highest: state.highest, nodes })
+        };
+
+        let written = elsewhere(move || {
+            // Other sidecars remember the same, and the next stamp tries again.
+            if let Err(error) = files.write_memory(memory) {
+                tracing::debug!(%error, "the sidecar cannot store what it knows of the cluster");
+            }
+            files.write_lineage(&next).map(|()| (next, files))
+        });
+        let written =
+            written.await?.map_err(|error| io::Error::other(format!("its file `lineage` cannot be written: {error}")));
+        self.health.set(Cause::Lineage, written.as_ref().err().map(ToString::to_string));
+        let (next, _files) = written?;
+
+        let mut state = self.state();
+        let log = next.log(&self.disk);
+        if log != state.log {
+            tracing::warn!(
+                "another process has run under this name since the disk was copied, so its replicas count as lost"
+            );
+            state.log = log;
+            state.displacement = None;
+            self.health.set(Cause::Displacement, None);
+        }
+        self.stamp.send_replace(Some(next.stamp()));
+        state.lineage = next;
+        self.check_own_name(&mut state);
+        Ok(())
+    }
+}
