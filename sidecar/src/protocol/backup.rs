@@ -1,7 +1,8 @@
 //! A replica under another node's claim: it reports to the primary, joins it for a copier, and imports on a supervisor's order.
 
 use super::{
-    CallId, Claim, Effect, Entry, Kind, Position, Refusal, Round, Route, SnapshotHeader, State, Status, WINDOW,
+    CallId, Claim, Effect, Entry, Kind, Position, Refusal, Round, Route, SnapshotHeader, Standing, State, Status,
+    WINDOW,
     io::Step,
     local::{Local, Task},
 };
@@ -19,7 +20,7 @@ pub(super) struct Backup {
     recovering: Option<State>,
     has_gap: bool,
     /// The last status that the primary has got. `None`: it waits for one.
-    reported: Option<Status>,
+    reported: Option<(Status, Standing)>,
     order: Option<Order>,
     fetch: Option<Fetch>,
     removal: Option<Removal>,
@@ -67,6 +68,7 @@ impl Backup {
         local: &mut Local<B>,
         claim: &Claim,
         kind: Kind<Vec<Entry<B>>>,
+        standing: Option<Standing>,
     ) {
         match kind {
             Kind::Recover { round, state } if self.is_latest(round) => {
@@ -77,8 +79,10 @@ impl Backup {
                     (self.round, self.recovering, self.reported) = (Some(round), None, None);
                 }
                 if self.fetch.is_none() {
-                    local.receive(entries);
+                    local.receive(step, entries);
                 }
+                let is_own = |position: &Position| local.certain().is_some_and(|history| history.contains(*position));
+                local.confirmed = local.confirmed.max(standing.and_then(|primary| primary.confirmed).filter(is_own));
                 self.has_gap = local.received().is_some_and(|received| received.index < after);
                 let record = record.map(|generation| (claim.epoch, generation));
                 if record > local.durable.recorded {
@@ -90,7 +94,9 @@ impl Backup {
                     order.joined_at = Some(position);
                 }
             }
-            Kind::Upheld(dissent) if local.durable.dissent == Some(dissent) => local.upheld(step),
+            Kind::Upheld(dissent) if local.durable.dissent == Some(dissent) && local.is_still() => {
+                local.end_doubt(step)
+            }
             Kind::Recover { .. }
             | Kind::Upheld(_)
             | Kind::Status(_)
@@ -150,12 +156,12 @@ impl Backup {
     }
 
     pub(super) fn advance<B: Clone>(&mut self, step: &mut Step<B>, local: &mut Local<B>, claim: &Claim) {
-        if let Some(removal) = self.removal.as_mut().filter(|removal| !removal.has_begun && local.task.is_none()) {
+        if let Some(removal) = self.removal.as_mut().filter(|removal| !removal.has_begun && local.is_still()) {
             removal.has_begun = true;
             local.remove(step);
         }
         if let Some(Fetch { ticket, header: Some(header) }) = self.fetch
-            && local.task.is_none()
+            && local.is_still()
         {
             self.fetch = None;
             local.import(step, ticket, header);
@@ -187,11 +193,12 @@ impl Backup {
                 .map(|(_, generation)| generation),
             dissent: local.durable.dissent,
         };
+        let report = Some((status, local.standing()));
         // A primary that takes over would miss the write in progress.
-        if self.reported == Some(status) || (self.recovering.is_some() && local.is_busy()) {
+        if self.reported == report || (self.recovering.is_some() && local.is_busy()) {
             return;
         }
-        self.reported = Some(status);
+        self.reported = report;
         let tail = self.recovering.and_then(State::position).zip(local.certain());
         let tail = tail.filter(|(theirs, history)| history.contains(*theirs) && history.head() != *theirs);
         let kind = tail.map_or(Kind::Status(status), |(theirs, history)| {

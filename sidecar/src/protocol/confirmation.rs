@@ -61,6 +61,8 @@ pub(super) struct Confirmation<B> {
     pub(super) members: Option<Members>,
     /// The current round.
     pub(super) round: u64,
+    /// The highest index that was confirmed.
+    pub(super) confirmed: Option<u64>,
     /// In the order of their marks.
     waiters: VecDeque<Waiter<B>>,
     /// When replicas that are as fast as the primary will have applied all entries.
@@ -74,8 +76,17 @@ pub(super) struct Confirmation<B> {
 
 impl<B: Clone> Confirmation<B> {
     pub(super) fn new(members: Option<Members>, round: u64) -> Self {
-        let (waiters, expected, change, roll_call, retry_at) = Default::default();
-        Self { members, round, waiters, expected, change, roll_call, retry: RETRY, retry_at }
+        Self {
+            members,
+            round,
+            confirmed: None,
+            waiters: VecDeque::new(),
+            expected: Timestamp::default(),
+            change: None,
+            roll_call: (0, Timestamp::default()),
+            retry: RETRY,
+            retry_at: Timestamp::default(),
+        }
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -221,6 +232,8 @@ impl<B: Clone> Confirmation<B> {
     fn release(&mut self, step: &mut Step<B>, confirmed: Option<Mark>) {
         let Some(confirmed) = confirmed else { return };
         while let Some(waiter) = self.waiters.pop_front_if(|waiter| confirmed.covers(waiter.mark)) {
+            assert!(self.confirmed <= Some(waiter.mark.index), "responses leave in the order of their positions");
+            self.confirmed = Some(waiter.mark.index);
             match waiter.held {
                 Held::Response(call, response) => step.emit(Effect::Respond(call, response)),
                 Held::Message(call) => step.emit(Effect::Release(call)),
@@ -275,12 +288,11 @@ impl<B: Clone> Confirmation<B> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::Output;
 
     #[test]
     fn a_change_does_not_wait_for_a_replica_that_has_left() {
         let (now, g2) = (Timestamp::default(), "g2".parse::<Storage>().unwrap());
-        let mut step = Step::<()> { now, output: Output { effects: Vec::new(), wake: None } };
+        let mut step = Step::<()>::new(now);
         let (mut confirmation, mut peers) =
             (Confirmation::new(None, 0), Peers::from([(g2.clone(), Peer::new(now, 0))]));
         let reply = Some((Generation(1), Members { names: [g2.clone()].into(), copies: 2 }));

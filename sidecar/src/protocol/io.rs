@@ -1,7 +1,8 @@
 //! The contract between a [`Replica`](super::Replica) and its driver.
 
 use super::{
-    Claim, Dissent, Doubt, Entry, History, Kind, Message, Position, Reply, Request, RequestId, Retry, Route, State,
+    Action, Actions, Claim, Dissent, Doubt, Entry, History, Kind, Message, Position, Reply, Request, RequestId, Retry,
+    Route, State,
 };
 use quorate::rules::{
     epoch::{Epoch, Generation},
@@ -47,7 +48,7 @@ pub struct Stored {
     pub history: Option<History>,
     /// Whether the log ends with [`Effect::LogIntent`].
     pub has_intent: bool,
-    /// Whether the machine has rebooted since the last [`Effect::Persist`].
+    /// Whether records that were logged after the last [`Effect::Persist`] may be lost, as after a reboot.
     pub has_rebooted: bool,
 }
 
@@ -102,11 +103,11 @@ pub enum Executed<B> {
         /// Its digest.
         digest: u64,
     },
-    /// The service has responded with this error, so nothing has changed.
+    /// The service has responded with this error, and nothing has changed.
     Failed(B),
     /// The service could not be reached.
     NotSent,
-    /// The connection broke during the call, and the service no longer works on it.
+    /// The call has broken off, and may have changed the data.
     Crashed,
 }
 
@@ -246,12 +247,20 @@ pub struct Output<B> {
 /// Collects the output for one input.
 pub(super) struct Step<B> {
     pub(super) now: Timestamp,
-    pub(super) output: Output<B>,
+    pub(super) output: Actions<B>,
 }
 
 impl<B> Step<B> {
+    pub(super) fn new(now: Timestamp) -> Self {
+        Self { now, output: Actions { actions: Vec::new(), wake: None } }
+    }
+
+    pub(super) fn act(&mut self, action: Action<B>) {
+        self.output.actions.push(action);
+    }
+
     pub(super) fn emit(&mut self, effect: Effect<B>) {
-        self.output.effects.push(effect);
+        self.act(Action::Effect(effect));
     }
 
     pub(super) fn send(&mut self, to: &Storage, claim: &Claim, kind: Kind<Range<u64>>) {

@@ -1,8 +1,10 @@
 //! This node's copy of a repository: its log, and the one thing that its service does to it at a time.
 
 use super::{
-    CallId, Claim, Dissent, Doubt, Durable, Effect, Entry, Executed, History, Logged, Position, SnapshotHeader, State,
-    Stored, WINDOW, Write, io::Step,
+    Action, Applied, CallId, Claim, Context, Dissent, Doubt, Durable, Effect, Entry, Executed, Execution, Extent,
+    History, Logged, Position, Purpose, SnapshotHeader, Standing, State, Stored, WINDOW, Write,
+    doubt::{ANY_RESPONSE, Doubted, Inspection},
+    io::Step,
 };
 use quorate::rules::{
     backoff::Backoff,
@@ -47,6 +49,17 @@ pub(super) struct Local<B> {
     pub(super) durable: Durable,
     pub(super) history: Option<History>,
     pub(super) task: Option<Task<B>>,
+    /// Of its doubt. Without one: of the doubt that a crash would leave during a restore.
+    extent: Option<Extent>,
+    /// When this process first saw the doubt.
+    pub(super) doubted_at: Option<Timestamp>,
+    pub(super) inspection: Inspection,
+    /// Whether the driver carries out [`Action::Inspect`].
+    pub(super) is_inspected: bool,
+    /// For [`Standing::confirmed`].
+    pub(super) confirmed: Option<Position>,
+    pub(super) has_lost_log: bool,
+    purpose: fn(&B) -> Purpose,
     /// Entries that wait for their replay.
     pending: VecDeque<Entry<B>>,
     /// Whether the last replay did not reach the service.
@@ -58,24 +71,45 @@ pub(super) struct Local<B> {
     last_id: u64,
 }
 
+/// Whether a log that has this position can go on to `target`, or is there.
+fn may_lead_to(position: Position, target: Position) -> bool {
+    position == target || (position.index < target.index && position.epoch <= target.epoch)
+}
+
 impl<B: Clone> Local<B> {
-    pub(super) fn open(name: Storage, stored: Stored, seed: u64) -> Self {
+    pub(super) fn open(name: Storage, stored: Stored, context: Option<Context<B>>, seed: u64) -> Self {
         let Stored { mut durable, history, has_intent, has_rebooted } = stored;
-        if has_intent || (has_rebooted && durable.is_unsynced) {
+        let is_inspected = context.is_some();
+        let context = context.unwrap_or(Context::new(|_| Purpose::Write));
+
+        // Version 1 did not store what its doubts were about.
+        let mut extent = context.extent.or(durable.doubt.map(|_| Extent::Data));
+        let of_crash = match has_rebooted && durable.is_unsynced {
+            true => Some(Extent::LogEnd),
+            false => has_intent.then_some(Extent::NextWrite),
+        };
+        if of_crash.is_some() {
             durable.doubt.get_or_insert(Doubt::Uncertain);
+            extent = extent.max(of_crash);
         }
-        let (task, pending, lacks_service, failures, retry_at, written_at) = Default::default();
         Self {
             name,
+            inspection: if is_inspected && durable.doubt.is_some() { Inspection::Due } else { Inspection::None },
             durable,
             history,
-            task,
-            pending,
-            lacks_service,
-            failures,
+            task: None,
+            extent,
+            doubted_at: None,
+            is_inspected,
+            confirmed: context.confirmed,
+            has_lost_log: context.has_lost_log,
+            purpose: context.purpose,
+            pending: VecDeque::new(),
+            lacks_service: false,
+            failures: 0,
             retry: RETRY,
-            retry_at,
-            written_at,
+            retry_at: Timestamp::default(),
+            written_at: Timestamp::default(),
             last_id: seed,
         }
     }
@@ -94,6 +128,23 @@ impl<B: Clone> Local<B> {
         }
     }
 
+    pub(super) fn standing(&self) -> Standing {
+        Standing { confirmed: self.confirmed, doubt: self.doubted() }
+    }
+
+    fn doubted(&self) -> Option<Doubted> {
+        let extent = self.durable.doubt.and(self.extent)?;
+        Some(Doubted { extent, log_head: self.history.as_ref()?.head(), inspection: self.inspection })
+    }
+
+    pub(super) fn execution(&self) -> Option<Execution> {
+        match &self.task {
+            Some(Task::Write { position, .. }) => Some(Execution { position: *position, expected: None }),
+            Some(Task::Replay(entry)) => Some(Execution::of(entry)),
+            _ => None,
+        }
+    }
+
     /// The log's positions, if the data is what they say.
     pub(super) fn certain(&self) -> Option<&History> {
         self.history.as_ref().filter(|_| self.durable.doubt.is_none())
@@ -101,6 +152,9 @@ impl<B: Clone> Local<B> {
 
     /// The position after all entries that have arrived.
     pub(super) fn received(&self) -> Option<Position> {
+        if let Some(doubted) = self.doubted() {
+            return doubted.service_position().map(|_| doubted.log_head);
+        }
         let running = if let Some(Task::Replay(entry)) = &self.task { Some(entry) } else { None };
         let head = self.certain()?.head();
         Some(self.pending.back().or(running).map_or(head, |entry| entry.position))
@@ -110,14 +164,24 @@ impl<B: Clone> Local<B> {
         self.task.is_some() || !self.pending.is_empty()
     }
 
+    /// Whether the data may be replaced now.
+    pub(super) fn is_still(&self) -> bool {
+        self.task.is_none() && !self.inspection.is_pending()
+    }
+
     pub(super) fn persist(&mut self, step: &mut Step<B>, change: impl FnOnce(&mut Durable)) {
         change(&mut self.durable);
+        step.act(Action::SetExtent(self.extent));
         step.emit(Effect::Persist(self.durable.clone()));
     }
 
     /// Stores a later election.
     pub(super) fn fence(&mut self, step: &mut Step<B>, claim: &Claim) {
         self.forget_pending();
+        // The log that it has lost may have said so.
+        if self.has_lost_log && self.durable.fence.is_none() && claim.primary.as_ref() == Some(&self.name) {
+            self.durable.led = Some(claim.epoch);
+        }
         // A restored database issues ids again.
         let was_removed = self.durable.fence.as_ref().is_some_and(|known| known.primary.is_none());
         if was_removed || self.repository() != Some(claim.repository) {
@@ -138,7 +202,7 @@ impl<B: Clone> Local<B> {
     pub(super) fn remove(&mut self, step: &mut Step<B>) {
         self.discard_log(step);
         self.durable.inherited = None;
-        self.doubt(step, Doubt::Uncertain);
+        self.doubt(step, Doubt::Uncertain, Extent::Data);
         self.task = Some(Task::Remove);
         step.emit(Effect::Remove);
     }
@@ -147,12 +211,68 @@ impl<B: Clone> Local<B> {
         if self.history.take().is_some() {
             step.emit(Effect::ResetLog { start: None, snapshot: None });
             (self.durable.recorded, self.durable.dissent) = (None, None);
+            self.confirmed = None;
         }
     }
 
-    pub(super) fn doubt(&mut self, step: &mut Step<B>, doubt: Doubt) {
+    pub(super) fn doubt(&mut self, step: &mut Step<B>, doubt: Doubt, extent: Extent) {
         self.forget_pending();
+        self.extent = self.extent.max(Some(if self.history.is_some() { extent } else { Extent::Data }));
         self.persist(step, |durable| durable.doubt = Some(durable.doubt.map_or(doubt, |known| known.min(doubt))));
+    }
+
+    /// A call has ended without an outcome.
+    pub(super) fn crashed(&mut self, step: &mut Step<B>) {
+        self.doubt(step, Doubt::Uncertain, Extent::NextWrite);
+        if self.is_inspected {
+            self.inspection = Inspection::Due;
+        }
+    }
+
+    pub(super) fn inspected(&mut self, step: &mut Step<B>, applied: Option<Applied>) {
+        self.inspection = Inspection::None;
+        let doubted = self.doubted().filter(|doubted| doubted.extent <= Extent::LogEnd);
+        let Some((applied, doubted)) = applied.zip(doubted) else { return };
+        if applied.shows_loss() {
+            self.doubt(step, Doubt::Diverged, Extent::Data);
+        } else if let Some(position) = applied.position(doubted.log_head) {
+            self.inspection = Inspection::Found(position);
+            if position != doubted.log_head {
+                // So far only the intent may show the doubt, and the next entry ends that.
+                self.persist(step, |_| {});
+            }
+        }
+    }
+
+    /// Asks the service for its position, and ends the doubt once the log is there.
+    pub(super) fn resolve_doubt(&mut self, step: &mut Step<B>) {
+        self.doubted_at = self.durable.doubt.map(|_| self.doubted_at.unwrap_or(step.now));
+        if self.inspection == Inspection::Due && self.task.is_none() {
+            self.inspection = Inspection::Running;
+            step.act(Action::Inspect);
+        }
+
+        let Some(doubted) = self.doubted().filter(|doubted| doubted.service_position() == Some(doubted.log_head))
+        else {
+            return;
+        };
+        // Entries that changed no data may be lost behind that position, with the errors that clients got. A primary would write
+        // their positions again, and execute their delayed attempts.
+        if doubted.extent == Extent::LogEnd {
+            if self.durable.fence.as_ref().is_some_and(|claim| self.durable.led >= Some(claim.epoch)) {
+                return;
+            }
+            self.durable.requests_since = step.now;
+        }
+        step.emit(Effect::DropIntent);
+        self.end_doubt(step);
+    }
+
+    /// Its log counts from now on, with its own response if it has dissented.
+    pub(super) fn end_doubt(&mut self, step: &mut Step<B>) {
+        self.extent = None;
+        self.inspection = Inspection::None;
+        self.persist(step, |durable| (durable.doubt, durable.dissent) = (None, None));
     }
 
     /// Declares the data, as it is, to be at this position.
@@ -163,21 +283,33 @@ impl<B: Clone> Local<B> {
         snapshot: Option<u64>,
         requests_since: Timestamp,
     ) {
-        // A crash between these steps must not leave a certain position with the wrong `requests_since`.
-        if self.durable.doubt.is_none() {
-            self.doubt(step, Doubt::Uncertain);
+        // A crash between these steps must not leave a position that counts, with the wrong `requests_since`.
+        if self.durable.doubt.is_none() || self.extent < Some(Extent::Unconfirmed) {
+            self.doubt(step, Doubt::Uncertain, Extent::Unconfirmed);
         }
         step.emit(Effect::ResetLog { start: Some(position), snapshot });
-        (self.history, self.durable.dissent, self.durable.inherited) = (Some(History::new(position)), None, None);
-        self.persist(step, |durable| (durable.doubt, durable.requests_since) = (None, requests_since));
+        self.history = Some(History::new(position));
+        self.confirmed = None;
+        self.durable.inherited = None;
+        self.durable.requests_since = requests_since;
+        self.end_doubt(step);
     }
 
-    /// Queues the entries that continue the log.
-    pub(super) fn receive(&mut self, entries: Vec<Entry<B>>) {
+    /// Queues the entries that continue the log. Those that the service has applied already are only logged.
+    pub(super) fn receive(&mut self, step: &mut Step<B>, entries: Vec<Entry<B>>) {
         for entry in entries {
             let is_free = matches!(self.task, None | Some(Task::Replay(_)));
-            if is_free && self.received() == Some(entry.previous) && (self.pending.len() as u64) < WINDOW {
-                self.pending.push_back(entry);
+            let is_next = self.received() == Some(entry.previous);
+            if !is_free || !is_next || self.pending.len() as u64 >= WINDOW {
+                continue;
+            }
+            match self.doubted().and_then(Doubted::service_position) {
+                None => self.pending.push_back(entry),
+                Some(applied) if may_lead_to(entry.position, applied) => {
+                    self.log(step, entry);
+                    self.resolve_doubt(step);
+                }
+                Some(_) => {}
             }
         }
     }
@@ -194,12 +326,21 @@ impl<B: Clone> Local<B> {
 
     /// Syncs the log after a pause.
     pub(super) fn sync(&mut self, step: &mut Step<B>) {
+        // A restore has ended.
+        if self.task.is_none() && self.durable.doubt.is_none() && self.extent.take().is_some() {
+            self.persist(step, |_| {});
+        }
         if self.durable.is_unsynced && self.task.is_none() && step.has_reached(self.written_at.after(SYNC_AFTER)) {
             self.persist(step, |durable| durable.is_unsynced = false);
         }
     }
 
     pub(super) fn execute(&mut self, step: &mut Step<B>, request: B, task: Task<B>) {
+        if (self.purpose)(&request) == Purpose::Restore {
+            // The service's position does not show whether a restore was applied.
+            self.extent = Some(Extent::Unconfirmed);
+            self.persist(step, |durable| durable.is_unsynced = true);
+        }
         self.mark_unsynced(step);
         step.emit(Effect::LogIntent);
         step.emit(Effect::Execute { request, is_replay: matches!(task, Task::Replay(_)) });
@@ -209,22 +350,26 @@ impl<B: Clone> Local<B> {
     /// Appends an entry, unless the log was given up while the service executed it.
     pub(super) fn log(&mut self, step: &mut Step<B>, entry: Entry<B>) {
         let Some(history) = self.history.as_mut().filter(|history| history.head() == entry.previous) else { return };
+        assert!(
+            entry.position.index == entry.previous.index + 1 && entry.position.epoch >= entry.previous.epoch,
+            "positions grow along a log"
+        );
         history.push(entry.position);
         self.mark_unsynced(step);
         step.emit(Effect::LogEntry(entry));
     }
 
     pub(super) fn replayed(&mut self, step: &mut Step<B>, entry: Entry<B>, executed: Executed<B>) {
-        let expected = entry.write.as_ref().and_then(|write| write.digest);
+        let expected = Execution::of(&entry).expected;
         self.lacks_service = matches!(executed, Executed::NotSent);
         match executed {
-            Executed::Applied { digest, .. } if Some(digest) == expected => {
+            Executed::Applied { digest, .. } if Some(digest) == expected || expected == Some(ANY_RESPONSE) => {
                 (self.failures, self.retry) = (0, RETRY);
                 self.log(step, entry);
             }
             Executed::Applied { response, digest } => self.dissent(step, entry, response, digest),
-            Executed::Crashed => self.doubt(step, Doubt::Uncertain),
-            Executed::Failed(_) if self.failures >= FAILURES_MAX => self.diverge(step, entry),
+            Executed::Crashed => self.crashed(step),
+            Executed::Failed(_) if self.failures >= FAILURES_MAX => self.diverge(step, entry, Extent::Data),
             Executed::Failed(_) | Executed::NotSent => {
                 step.emit(Effect::DropIntent);
                 self.failures += u32::from(matches!(executed, Executed::Failed(_)));
@@ -239,29 +384,30 @@ impl<B: Clone> Local<B> {
     /// Logs its own response under a position of its own. If it outvotes the primary, retries get that response.
     fn dissent(&mut self, step: &mut Step<B>, entry: Entry<B>, response: B, digest: u64) {
         let was_certain = self.state() == State::At(entry.previous);
-        self.diverge(step, entry.clone());
+        let purpose = entry.write.as_ref().map(|write| (self.purpose)(&write.request));
+        let extent = if purpose == Some(Purpose::Verification) { Extent::Data } else { Extent::Unconfirmed };
+        self.diverge(step, entry.clone(), extent);
         if was_certain {
             let dissent = Dissent { position: entry.position, digest };
-            let write = entry.write.map(|write| Logged { response, digest: Some(digest), ..write });
+            let write = entry.write.map(|write| match purpose {
+                // The client's response is the ambiguous status, whichever side wins.
+                Some(Purpose::Settlement) => Logged { digest: Some(digest), ..write },
+                _ => Logged { response, digest: Some(digest), ..write },
+            });
             self.log(step, Entry { previous: entry.previous, position: dissent.own(), write });
             self.persist(step, |durable| durable.dissent = Some(dissent));
         }
     }
 
-    /// Its own response counts from now on.
-    pub(super) fn upheld(&mut self, step: &mut Step<B>) {
-        self.persist(step, |durable| (durable.doubt, durable.dissent) = (None, None));
-    }
-
-    fn diverge(&mut self, step: &mut Step<B>, entry: Entry<B>) {
-        self.doubt(step, Doubt::Diverged);
+    fn diverge(&mut self, step: &mut Step<B>, entry: Entry<B>, extent: Extent) {
+        self.doubt(step, Doubt::Diverged, extent);
         entry.write.into_iter().for_each(|write| step.emit(Effect::Diverged(write.request)));
     }
 
     /// Begins an import. Until it has succeeded, the data is the old or the new one.
     pub(super) fn import(&mut self, step: &mut Step<B>, ticket: u64, header: SnapshotHeader) {
         self.durable.dissent = None;
-        self.doubt(step, Doubt::Uncertain);
+        self.doubt(step, Doubt::Uncertain, Extent::Unconfirmed);
         let requests_since = Timestamp(step.now.0.saturating_sub(header.requests_for));
         self.task =
             Some(Task::Import { ticket, position: header.position, requests_since, repository: self.repository() });
@@ -275,12 +421,32 @@ impl<B: Clone> Local<B> {
             self.reset(step, position, Some(ticket), requests_since);
         } else {
             step.emit(Effect::DropSnapshot(ticket));
+            self.crashed(step);
         }
     }
 
     pub(super) fn trim(&mut self, step: &mut Step<B>, index: u64) {
         if let Some(start) = self.history.as_mut().and_then(|history| history.trim(index)) {
             step.emit(Effect::TrimLog(start));
+        }
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        let is_in_doubt = self.durable.doubt.is_some();
+        assert!(!is_in_doubt || self.extent.is_some(), "a doubt has an extent");
+        assert!(is_in_doubt || self.durable.dissent.is_none(), "a replica that dissents is in doubt");
+        assert!(self.pending.is_empty() || self.certain().is_some(), "only a certain replica replays");
+        assert!(self.confirmed <= self.history.as_ref().map(History::head), "the log has its confirmed position");
+        match self.task {
+            Some(Task::Write { .. } | Task::Replay(_)) => {
+                assert!(self.durable.is_unsynced, "a reboot during a write leaves a doubt");
+                assert!(!self.inspection.is_pending(), "no write runs beside an earlier handler");
+            }
+            Some(Task::Import { .. } | Task::Remove) => {
+                assert!(is_in_doubt && self.extent >= Some(Extent::Unconfirmed), "no position outlives its data");
+                assert!(!self.inspection.is_pending(), "no data is replaced beside an earlier handler");
+            }
+            Some(Task::Find(_) | Task::Export(_)) | None => {}
         }
     }
 

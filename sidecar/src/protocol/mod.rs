@@ -1,19 +1,20 @@
 //! Primary-backup replication of one repository, as a state machine without clock, randomness or I/O.
 //!
-//! A driver passes each [`Input`] to [`Replica::handle`] and carries out the [`Effect`]s in their order. `sidecar/README.md` has the rules.
+//! A driver passes each [`Event`] to [`Replica::step`] and carries out the [`Action`]s in their order. `sidecar/README.md` has the rules.
 //!
 //! | file | job |
 //! |---|---|
 //! | `replica` | the fence, and the role that follows from it |
 //! | `local` | this node's log and service |
 //! | `backup` | follows a primary: replay, join, import |
-//! | `takeover` | what a new or restarted primary does before it serves |
+//! | `doubt` | how far a doubt goes, and what ends it without a snapshot |
+//! | `takeover`, `source` | what a new or restarted primary does before it serves; whose data it goes on with |
 //! | `primary` | executes calls |
 //! | `peer` | replicates the log to one replica |
 //! | `pace` | slows the primary down for a replica that would never catch up |
 //! | `confirmation` | holds responses until their position is confirmed, and keeps the members |
 //! | `requests` | whether a write that is not in the request table may be executed |
-//! | `position`, `messages`, `io` | the vocabulary: of the log, between nodes, and with the driver |
+//! | `position`, `messages`, `io`, `events` | the vocabulary: of the log, between nodes, and with the driver |
 //!
 //! `B` is the driver's handle of a request or response, which the protocol only passes on.
 
@@ -21,6 +22,8 @@
 
 mod backup;
 mod confirmation;
+mod doubt;
+mod events;
 mod io;
 mod local;
 mod messages;
@@ -30,9 +33,12 @@ mod position;
 mod primary;
 mod replica;
 mod requests;
+mod source;
 mod takeover;
 
 pub use confirmation::Members;
+pub use doubt::{Extent, Standing};
+pub use events::{Action, Actions, Applied, Context, Event, Evidence, Execution, Purpose};
 pub use io::{Call, CallId, Durable, Effect, Executed, Input, Output, Refusal, SnapshotHeader, Stored, Write};
 pub use messages::{Dissent, Entry, Kind, Logged, Message, Round, Status};
 pub use peer::Lag;

@@ -1,6 +1,6 @@
 //! What a primary knows about one replica, and what it sends there.
 
-use super::{Dissent, History, Kind, Position, Round, State, Status, WINDOW, io::Step};
+use super::{Dissent, History, Kind, Position, Round, State, Status, WINDOW, doubt::Doubted, io::Step};
 use quorate::rules::{backoff::Backoff, epoch::Generation, time::Timestamp};
 use std::{ops::Range, time::Duration};
 
@@ -64,6 +64,8 @@ pub(super) struct Peer {
     /// What it has confirmed to this run.
     pub(super) confirmed: Option<Mark>,
     pub(super) status: Option<Status>,
+    /// What has come with that status.
+    doubt: Option<Doubted>,
     /// When the last message came. `None` after the connection was lost.
     heard_at: Option<Timestamp>,
     /// The last entry that it is believed to have applied, and the last one that was sent.
@@ -80,6 +82,8 @@ pub(super) struct Peer {
     stuck_since: Timestamp,
     /// With the ticket under which it asks to join.
     trial: Option<(u64, Trial)>,
+    /// Whether it has asked to join since its last status, which may be from before it lost its log.
+    is_asking: bool,
     /// The primary's head when it began to ask.
     returned_at: Option<u64>,
     rejoin: Backoff,
@@ -92,6 +96,7 @@ impl Peer {
         Self {
             confirmed: None,
             status: None,
+            doubt: None,
             heard_at: Some(now),
             applied: head,
             sent: head,
@@ -104,6 +109,7 @@ impl Peer {
             import_at: now,
             stuck_since: now,
             trial: None,
+            is_asking: false,
             returned_at: None,
             rejoin: REJOIN,
             rejoin_at: now,
@@ -117,6 +123,12 @@ impl Peer {
     /// Whether it cannot reach the head by replaying.
     fn needs_import(&self, history: &History) -> bool {
         self.status.is_some_and(|status| status.state.position().is_none_or(|position| !history.contains(position)))
+            && self.refills_from(history).is_none()
+    }
+
+    /// The end of its log, if it is in doubt only until it has logged what its service has applied.
+    fn refills_from(&self, history: &History) -> Option<Position> {
+        self.doubt.filter(|doubt| doubt.can_refill_from(history)).map(|doubt| doubt.log_head)
     }
 
     /// Whether it may confirm in time. A blank replica may, because new repositories are small.
@@ -165,18 +177,28 @@ impl Peer {
     }
 
     /// `round`: the primary's current one, which is raised if entries must be sent again.
-    pub(super) fn receive(&mut self, now: Timestamp, history: &History, status: Status, round: &mut u64) {
+    pub(super) fn receive(
+        &mut self,
+        now: Timestamp,
+        history: &History,
+        status: Status,
+        doubt: Option<Doubted>,
+        round: &mut u64,
+    ) {
         self.heard_at = Some(now);
         if self.status.is_some_and(|known| known.round.number > status.round.number) {
             return;
         }
         let was_stuck = self.needs_import(history) || self.status.is_some_and(|known| known.is_importing);
         self.status = Some(status);
+        self.doubt = doubt;
+        self.is_asking = false;
         if status.is_importing {
             self.import_at = now.after(self.import.next());
             return;
         }
-        let Some(position) = status.state.position().filter(|position| history.contains(*position)) else {
+        let certain = status.state.position().filter(|position| history.contains(*position));
+        let Some(position) = certain.or(self.refills_from(history)) else {
             if !was_stuck {
                 self.stuck_since = now;
             }
@@ -187,7 +209,9 @@ impl Peer {
             (self.probe, self.import) = (PROBE, IMPORT);
             self.probe_at = self.probe_at.min(now.after(PROBE.next()));
         }
-        self.confirmed = Some(self.confirmed.map_or(mark, |confirmed| confirmed.max(mark)));
+        if certain.is_some() {
+            self.confirmed = Some(self.confirmed.map_or(mark, |confirmed| confirmed.max(mark)));
+        }
         self.applied = position.index;
         if was_stuck || (status.has_gap && status.round.number >= self.rewound_in) {
             *round += 1;
@@ -206,7 +230,7 @@ impl Peer {
         let (head, after) = (history.head().index, self.sent.max(history.start().index));
         let can_replay = !self.needs_import(history) && self.status.is_none_or(|status| !status.is_importing);
         let last = if can_replay { head.min(self.applied + WINDOW).max(after) } else { after };
-        let is_behind = !can_replay || self.applied < head || self.trial.is_some();
+        let is_behind = !can_replay || self.applied < head || self.trial.is_some() || self.is_asking;
         let is_watched = is_urgent || (is_behind && self.is_responsive(step.now));
         let has_news = last > after || (is_urgent && self.sent_round < Some(round.number)) || record > self.sent_record;
         if has_news {
@@ -229,6 +253,7 @@ impl Peer {
         let status = self.status.filter(|status| !status.is_importing)?;
         let is_wanted = self.needs_import(history)
             && self.upheld(history).is_none()
+            && self.doubt.is_none_or(|doubt| !doubt.inspection.is_pending())
             && self.is_responsive(step.now)
             && (!is_vote_open || step.has_reached(self.stuck_since.after(VOTE_WITHIN)));
         (is_wanted && step.repeats(&mut self.import_at, || self.import.pause())).then_some(status.state)
@@ -248,6 +273,7 @@ impl Peer {
         if self.heard_at.replace(now).is_none() {
             (self.probe, self.probe_at) = (PROBE, now);
         }
+        self.is_asking = true;
         self.returned_at.get_or_insert(trial.index);
         if self.trial.is_none_or(|(known, _)| known != ticket) {
             self.trial = Some((ticket, trial));

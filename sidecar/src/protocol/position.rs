@@ -47,7 +47,7 @@ impl History {
         Some(self.start)
     }
 
-    fn at(&self, index: u64) -> Option<Position> {
+    pub(super) fn at(&self, index: u64) -> Option<Position> {
         if index <= self.start.index {
             return (index == self.start.index).then_some(self.start);
         }

@@ -1,8 +1,8 @@
 //! A primary that serves: it executes one write at a time, and replicates its log while the next one runs.
 
 use super::{
-    CallId, Doubt, Effect, Entry, Executed, Kind, Logged, Message, Position, Refusal, Request, RequestKind, Round,
-    Route, SnapshotHeader, Status, Suspended, Write,
+    CallId, Doubt, Effect, Entry, Executed, Extent, Kind, Logged, Message, Position, Refusal, Request, RequestKind,
+    Round, Route, SnapshotHeader, Standing, Status, Suspended, Write,
     confirmation::{Confirmation, Held, Peers},
     io::Step,
     local::{Local, Task},
@@ -159,23 +159,36 @@ impl<B: Clone> Primary<B> {
         }
     }
 
-    pub(super) fn status(&mut self, step: &mut Step<B>, local: &mut Local<B>, from: &Storage, status: Status) {
+    pub(super) fn status(
+        &mut self,
+        step: &mut Step<B>,
+        local: &mut Local<B>,
+        from: &Storage,
+        status: Status,
+        standing: Option<Standing>,
+    ) {
         let peer = self.peers.get_mut(from).filter(|_| status.round.run == self.run);
         let Some((peer, history)) = peer.zip(local.certain()) else { return };
-        peer.receive(step.now, history, status, &mut self.confirmation.round);
+        peer.receive(
+            step.now,
+            history,
+            status,
+            standing.and_then(|standing| standing.doubt),
+            &mut self.confirmation.round,
+        );
         // Only this node writes under its epoch, so its disk has gone back in time.
         let is_forgotten = |theirs: Position| {
             theirs.epoch == self.route.claim.epoch && theirs.index > history.start().index && !history.contains(theirs)
         };
         if status.state.position().is_some_and(is_forgotten) {
-            local.doubt(step, Doubt::Diverged);
+            local.doubt(step, Doubt::Diverged, Extent::Data);
         } else if let Some(dissent) = peer.upheld(history) {
             step.send(from, &self.route.claim, Kind::Upheld(dissent));
         } else if let Some(dissent) = status.dissent.filter(|dissent| history.contains(dissent.position)) {
             let agreeing = self.peers.values().filter(|peer| peer.dissent() == Some(dissent)).count();
             let voters = self.confirmation.members.as_ref().map_or(self.peers.len() + 1, |members| members.names.len());
             if agreeing * 2 > voters.max(2) {
-                local.doubt(step, Doubt::Outvoted);
+                local.doubt(step, Doubt::Outvoted, Extent::Data);
                 step.emit(Effect::Outvoted(dissent.position.index));
             }
         }
@@ -215,8 +228,25 @@ impl<B: Clone> Primary<B> {
             }
         }
         self.confirmation.advance(step, local, &self.route, &mut self.peers);
+        let confirmed = self.confirmation.confirmed.and_then(|index| local.certain()?.at(index));
+        local.confirmed = local.confirmed.max(confirmed);
         self.begin_calls(step, local, queue, head);
         self.replicate(step, local);
+    }
+
+    pub(super) fn assert_invariants(&self, local: &Local<B>) {
+        let claim = &self.route.claim;
+        assert!(local.durable.fence.as_ref() == Some(claim), "a primary serves only under the latest election");
+        assert!(local.durable.led == Some(claim.epoch), "a primary has stored that it leads");
+        let Some(head) = local.certain().map(|history| history.head().index) else {
+            panic!("only a certain replica serves");
+        };
+        let of_peers = self.peers.values().filter_map(|peer| Some(peer.confirmed?.index));
+        assert!(
+            of_peers.chain(self.confirmation.confirmed).all(|index| index <= head),
+            "only logged entries are confirmed"
+        );
+        assert!(self.confirmation.backlog(head) <= BACKLOG_MAX, "the unconfirmed entries are bounded");
     }
 
     fn begin_calls(&mut self, step: &mut Step<B>, local: &mut Local<B>, queue: &mut Queue<B>, head: Position) {
@@ -296,7 +326,7 @@ pub(super) fn executed<B: Clone>(
             None
         }
         Executed::Crashed => {
-            local.doubt(step, Doubt::Uncertain);
+            local.crashed(step);
             return refuse(step, Refusal::ServiceCrashed);
         }
     };

@@ -1,8 +1,8 @@
 //! The state machine of one repository on one node: checks each input against the fence, and passes it to the current role.
 
 use super::{
-    Call, CallId, Claim, Doubt, Effect, Entry, GRACE, Input, Kind, Lag, Message, Output, Refusal, Reply, Request,
-    RequestKind, Round, Route, State, Stored,
+    Action, Actions, Call, CallId, Claim, Context, Doubt, Effect, Entry, Event, Execution, Extent, GRACE, Input, Kind,
+    Lag, Message, Output, Refusal, Reply, Request, RequestKind, Round, Route, Standing, State, Stored,
     backup::Backup,
     confirmation::Members,
     io::Step,
@@ -11,7 +11,7 @@ use super::{
     takeover::Takeover,
 };
 use quorate::rules::{
-    epoch::{Era, FactsVersion},
+    epoch::{Epoch, Era, FactsVersion},
     ids::Storage,
     time::Timestamp,
 };
@@ -58,10 +58,37 @@ pub struct Suspended {
 impl<B: Clone> Replica<B> {
     /// `seed` must be random for each call. `suspended` is the result of [`Replica::suspend`], from this process.
     #[must_use]
+    pub fn new(name: Storage, stored: Stored, context: Context<B>, seed: u64, suspended: Option<Suspended>) -> Self {
+        Self::around(Local::open(name, stored, Some(context), seed), suspended)
+    }
+
+    /// A replica for [`Replica::handle`], which keeps to version 1 of the protocol.
+    #[must_use]
     pub fn open(name: Storage, stored: Stored, seed: u64, suspended: Option<Suspended>) -> Self {
-        let (local, role) = (Local::open(name, stored, seed), Role::idle(suspended));
-        let (queue, called_at, complain_at, ask_route_at) = Default::default();
-        Self { local, role, queue, called_at, complain_at, ask_route_at }
+        Self::around(Local::open(name, stored, None, seed), suspended)
+    }
+
+    fn around(local: Local<B>, suspended: Option<Suspended>) -> Self {
+        Self {
+            local,
+            role: Role::idle(suspended),
+            queue: Queue::default(),
+            called_at: Timestamp::default(),
+            complain_at: None,
+            ask_route_at: None,
+        }
+    }
+
+    /// What goes with each message of the last step.
+    #[must_use]
+    pub fn standing(&self) -> Standing {
+        self.local.standing()
+    }
+
+    /// What the last [`Effect::Execute`] is for, until its result.
+    #[must_use]
+    pub fn execution(&self) -> Option<Execution> {
+        self.local.execution()
     }
 
     /// What this replica has.
@@ -79,7 +106,7 @@ impl<B: Clone> Replica<B> {
             Role::Primary(primary) => !primary.has_calls() && !primary.confirmation.is_waiting(),
             Role::Suspended(_) => true,
         };
-        is_idle && !self.local.is_busy() && self.queue.len() == 0
+        is_idle && !self.local.is_busy() && self.local.is_still() && self.queue.len() == 0
     }
 
     /// Whether the machine can reboot without making it uncertain.
@@ -112,18 +139,55 @@ impl<B: Clone> Replica<B> {
 
     /// `now` must not go back within a process, and must never run faster than time does, not even from one process to the next:
     /// [`Durable::requests_since`](super::Durable::requests_since) is on that clock. It starts above [`REQUEST_TTL`](super::REQUEST_TTL).
-    pub fn handle(&mut self, now: Timestamp, input: Input<B>) -> Output<B> {
-        let mut step = Step { now, output: Output { effects: Vec::new(), wake: None } };
-        self.accept(&mut step, input);
+    ///
+    /// Panics if the event has broken an invariant of the protocol, so that none of its actions is carried out.
+    pub fn step(&mut self, now: Timestamp, event: Event<B>) -> Actions<B> {
+        let mut step = Step::new(now);
+        let epoch_before = self.epoch();
+        match event {
+            Event::Input(input) => self.accept(&mut step, input),
+            Event::Message(from, message, standing) => self.receive(&mut step, from, message, Some(standing)),
+            Event::Ambiguous(response, evidence) => {
+                if let Some(execution) = self.local.execution() {
+                    let (executed, substitute) = evidence.outcome(response, execution);
+                    if let (Some(request), Some(Task::Write { write, .. })) = (substitute, &mut self.local.task) {
+                        write.request = request;
+                    }
+                    self.accept(&mut step, Input::Executed(executed));
+                }
+            }
+            Event::Inspected(applied) => self.local.inspected(&mut step, applied),
+            Event::ImportDiffers => {
+                self.local.doubt(&mut step, Doubt::Diverged, Extent::Data);
+                self.local.imported(&mut step, false);
+            }
+        }
         self.advance(&mut step);
+
+        assert!(self.epoch() >= epoch_before, "the fence never goes back");
+        self.local.assert_invariants();
+        if let Role::Primary(primary) = &self.role {
+            primary.assert_invariants(&self.local);
+        }
         step.output
+    }
+
+    /// [`Replica::step`] for a replica from [`Replica::open`].
+    pub fn handle(&mut self, now: Timestamp, input: Input<B>) -> Output<B> {
+        let Actions { actions, wake } = self.step(now, input.into());
+        let effect = |action| if let Action::Effect(effect) = action { Some(effect) } else { None };
+        Output { effects: actions.into_iter().filter_map(effect).collect(), wake }
+    }
+
+    fn epoch(&self) -> Option<Epoch> {
+        self.local.durable.fence.as_ref().map(|claim| claim.epoch)
     }
 
     fn accept(&mut self, step: &mut Step<B>, input: Input<B>) {
         let (local, now) = (&mut self.local, step.now);
         match (input, &mut self.role) {
             (Input::Call(id, call), _) => self.call(step, id, call),
-            (Input::Message(from, message), _) => self.receive(step, from, message),
+            (Input::Message(from, message), _) => self.receive(step, from, message, None),
             (Input::Fence(claim), _) => _ = self.admits(step, &claim),
             (Input::Import(claim, replaces), _) => {
                 if self.admits(step, &claim)
@@ -168,7 +232,7 @@ impl<B: Clone> Replica<B> {
             }
             (Input::Resync, _) => {
                 local.durable.dissent = None;
-                local.doubt(step, Doubt::Diverged);
+                local.doubt(step, Doubt::Diverged, Extent::Data);
             }
             (Input::Trim { expired, excess }, role) => {
                 let pin = role.primary().and_then(|primary| primary.pin(now));
@@ -289,17 +353,25 @@ impl<B: Clone> Replica<B> {
         }
     }
 
-    fn receive(&mut self, step: &mut Step<B>, from: Storage, Message { claim, kind }: Message<Vec<Entry<B>>>) {
+    fn receive(
+        &mut self,
+        step: &mut Step<B>,
+        from: Storage,
+        Message { claim, kind }: Message<Vec<Entry<B>>>,
+        standing: Option<Standing>,
+    ) {
         if !self.admits(step, &claim) {
             let later = self.local.durable.fence.as_ref().filter(|known| known.is_after(&claim));
             return later.into_iter().for_each(|later| step.send(&from, later, Kind::Superseded));
         }
         let leads = self.leads(&claim);
         match (kind, &mut self.role) {
-            (kind, Role::Backup(backup)) if !leads => backup.receive(step, &mut self.local, &claim, kind),
-            (Kind::Status(status), Role::Takeover(takeover)) => takeover.status(from, status),
-            (Kind::Tail(entries), Role::Takeover(_)) => self.local.receive(entries),
-            (Kind::Status(status), Role::Primary(primary)) => primary.status(step, &mut self.local, &from, status),
+            (kind, Role::Backup(backup)) if !leads => backup.receive(step, &mut self.local, &claim, kind, standing),
+            (Kind::Status(status), Role::Takeover(takeover)) => takeover.status(from, status, standing),
+            (Kind::Tail(entries), Role::Takeover(_)) => self.local.receive(step, entries),
+            (Kind::Status(status), Role::Primary(primary)) => {
+                primary.status(step, &mut self.local, &from, status, standing)
+            }
             (Kind::Join { ticket, route }, _) => {
                 self.lead(step, route);
                 if let Some(primary) = self.role.primary() {
@@ -312,6 +384,7 @@ impl<B: Clone> Replica<B> {
 
     /// Does all that the state allows, whatever the input was.
     fn advance(&mut self, step: &mut Step<B>) {
+        self.local.resolve_doubt(step);
         self.local.replay(step);
         if let Role::Primary(primary) = &self.role
             && self.local.certain().is_none()

@@ -6,7 +6,7 @@ use crate::{
     world::{ROUTER, World, ms},
 };
 use quorate::rules::{epoch::Epoch, ids::RepositoryId, time::Timestamp};
-use quorate_sidecar::protocol::{Call, Refusal, RequestId, Retry, Write};
+use quorate_sidecar::protocol::{Call, Refusal, RequestId, Retry, Route, Write};
 use std::{collections::BTreeMap, time::Duration};
 
 #[derive(Debug, Clone, Copy)]
@@ -109,6 +109,14 @@ impl World {
             false => world.call(node, call, caller, patience),
         });
         self.after(patience, move |world| world.attempt_ended(attempt, Ending::TimedOut));
+    }
+
+    /// The first attempt of a write arrives after its retries.
+    pub fn deliver_first_attempt(&mut self, call: u64, route: Route) {
+        let node = self.index(route.claim.primary.as_ref().unwrap());
+        let request = Body::Request { method: Method::Append, value: call, takes: ms(1) };
+        let write = Write { id: RequestId(call.into()), retry: None, transfer: Duration::ZERO, request };
+        self.call(node, Call::Write(route, write), Caller::Writer(Attempt { call, number: 0 }), ms(5_000));
     }
 
     pub fn attempt_ended(&mut self, Attempt { call, number }: Attempt, ending: Ending) {

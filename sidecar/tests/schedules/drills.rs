@@ -3,7 +3,7 @@
 use crate::{
     client::Wish,
     service::Method,
-    world::{World, ms},
+    world::{ROUTER, World, ms},
 };
 use quorate_sidecar::protocol::{Input, State, TRANSIT_MAX};
 use std::time::Duration;
@@ -40,6 +40,14 @@ drills![
     a_corrupt_replica_is_repaired,
     a_corrupt_primary_is_outvoted,
     a_write_that_crashes_the_service_spares_the_third_node,
+    a_majority_serves_after_a_power_cut,
+    a_majority_serves_after_the_primary_is_lost_during_a_write_with_a_clock,
+    a_majority_whose_data_differs_waits_for_the_rest,
+    a_majority_with_damaged_logs_waits_for_the_rest,
+    an_older_disk_does_not_win_against_uncertain_replicas,
+    a_position_spares_a_killed_replica_its_snapshot,
+    a_service_that_has_lost_a_write_imports,
+    a_write_that_has_failed_stays_so_if_a_power_cut_takes_its_entry,
 ];
 
 pub fn cluster() -> World {
@@ -92,6 +100,7 @@ impl World {
 pub fn recovers(world: &mut World) {
     // Until every fault and every delayed message is over.
     world.run_for(ms(10_000));
+    world.check_disks();
     for _ in 0..2 {
         assert!((0..3).any(|_| world.completes(WRITE, ms(10_000)).is_some()), "writes do not resume");
         assert!(world.run_until(ms(120_000), World::is_quiet), "replicas do not become in sync, equal and idle");
@@ -195,6 +204,7 @@ fn a_disk_that_is_full_for_a_moment_costs_no_snapshot(world: &mut World) {
 }
 
 fn uncertain_replicas_wait_for_a_certain_one(world: &mut World) {
+    world.service.has_position = false;
     let [_, certain, _] = world.roles();
     world.run_for(TRANSIT_MAX);
     world.completes(WRITE, ms(100)).expect("a write fails in a drill");
@@ -232,4 +242,117 @@ fn a_write_that_crashes_the_service_spares_the_third_node(world: &mut World) {
     assert_eq!(world.completes(Wish::Write { method: Method::Poison, takes: ms(1) }, ms(20_000)), None);
     world.clients.is_poison_active = false;
     assert!(world.records.counted("crashes of the service") == crashes + 2, "a write crashes a third node");
+}
+
+/// Longer than a majority in doubt waits.
+const AWAY: Duration = ms(40_000);
+
+fn a_majority_serves_after_a_power_cut(world: &mut World) {
+    let lost = world.random.usize(..world.nodes.len());
+    world.writes_for(1);
+    for node in 0..world.nodes.len() {
+        world.kill(node, true, if node == lost { AWAY } else { ms(1) });
+    }
+    assert!(world.completes(READ, ms(20_000)).is_some(), "a majority does not serve after a power cut");
+    world.run_for(AWAY);
+}
+
+/// Kills the primary once all replicas have dissented, and before one has imported.
+fn loses_its_primary_after_dissent(world: &mut World) {
+    let [primary, ..] = world.roles();
+    world.database.down_until = world.now.after(ms(100));
+    world.run_for(ms(50));
+    world.kill(primary, true, AWAY);
+}
+
+fn a_majority_serves_after_the_primary_is_lost_during_a_write_with_a_clock(world: &mut World) {
+    world.begin(Wish::Write { method: Method::AppendWithClock, takes: ms(1) }, ms(40));
+    loses_its_primary_after_dissent(world);
+    assert!(world.completes(READ, ms(20_000)).is_some(), "a majority does not serve after an unconfirmed write");
+    world.run_for(AWAY);
+}
+
+fn a_majority_whose_data_differs_waits_for_the_rest(world: &mut World) {
+    let [primary, ..] = world.roles();
+    for node in (0..world.nodes.len()).filter(|node| *node != primary) {
+        world.nodes[node].disk.data.noise = world.number();
+    }
+    world.verify();
+    loses_its_primary_after_dissent(world);
+    assert!(world.completes(READ, ms(20_000)).is_none(), "damaged data is served");
+    world.run_for(AWAY);
+}
+
+fn a_majority_with_damaged_logs_waits_for_the_rest(world: &mut World) {
+    let [intact, ..] = world.roles();
+    world.kill(intact, false, AWAY);
+    for node in (0..world.nodes.len()).filter(|node| *node != intact) {
+        world.kill(node, false, ms(1));
+        world.nodes[node].disk = world.nodes[node].disk.without_log();
+    }
+    assert!(world.completes(READ, ms(20_000)).is_none(), "replicas with damaged logs pass over an intact one");
+    world.run_for(AWAY);
+}
+
+fn an_older_disk_does_not_win_against_uncertain_replicas(world: &mut World) {
+    let [_, replica, _] = world.roles();
+    let older = world.nodes[replica].disk.clone();
+    world.records.count("replaced disks");
+    world.writes_for(1);
+    world.run_for(ms(2_000));
+    world.writes_for(1);
+    (0..world.nodes.len()).for_each(|node| world.kill(node, true, ms(1)));
+    world.nodes[replica].disk = older;
+    world.nodes[replica].has_lost_data = true;
+    world.completes(READ, ms(20_000)).expect("a read fails in a drill");
+}
+
+/// The replica's service has applied a write that its log lacks, or was about to.
+fn is_killed_during_a_write(world: &mut World, replica: usize, with_machine: bool) {
+    world.service.has_position = true;
+    world.writes_for(1);
+    world.begin(Wish::Write { method: Method::Push, takes: ms(20) }, ms(5_000));
+    world.run_for(ms(32));
+    world.kill(replica, with_machine, ms(500));
+}
+
+fn a_position_spares_a_killed_replica_its_snapshot(world: &mut World) {
+    let ([_, replica, _], imports) = (world.roles(), world.imports());
+    for with_machine in [false, true] {
+        is_killed_during_a_write(world, replica, with_machine);
+        let is_back = world.run_until(ms(35_000), World::is_quiet);
+        assert!(is_back && world.imports() == imports, "a replica with a position imports");
+    }
+}
+
+fn a_service_that_has_lost_a_write_imports(world: &mut World) {
+    let [_, replica, _] = world.roles();
+    world.service.has_position = true;
+    world.writes_for(1);
+    let older = world.nodes[replica].disk.data.clone();
+    is_killed_during_a_write(world, replica, false);
+    world.nodes[replica].disk.data = older;
+    world.nodes[replica].has_lost_data = true;
+    recovers(world);
+}
+
+fn a_write_that_has_failed_stays_so_if_a_power_cut_takes_its_entry(world: &mut World) {
+    let [primary, ..] = world.roles();
+    let route = world.database.routes.last().unwrap().clone();
+    world.service.has_position = true;
+    world.writes_for(1);
+    world.run_for(TRANSIT_MAX);
+
+    // The router misses the error, and retries.
+    world.nodes[primary].full_until = world.now.after(ms(10));
+    world.network.cut_until[primary][ROUTER] = world.now.after(ms(10));
+    world.clients.impatient = 1_000;
+    let call = world.begin(WRITE, ms(5_000));
+    world.clients.impatient = 0;
+    world.run_for(ms(10));
+
+    (0..world.nodes.len()).for_each(|node| world.kill(node, true, ms(1)));
+    world.run_for(ms(2));
+    world.deliver_first_attempt(call, route);
+    recovers(world);
 }

@@ -5,7 +5,7 @@ use crate::{
     drills,
     node::Disk,
     records::Counts,
-    service::Method,
+    service::{Method, Service},
     world::{ROUTER, World, ms},
 };
 use quorate::rules::time::Timestamp;
@@ -36,10 +36,16 @@ enum Fault {
     Reassignment,
     Removal,
     ReplacedDisk,
+    Ambiguity,
+    Oversized,
+    Severed,
+    IgnoredImports,
+    Verification,
+    RestoredBackup,
 }
 
 /// Those that stand here twice are more likely.
-const FAULTS: [Fault; 28] = {
+const FAULTS: [Fault; 35] = {
     use Fault::*;
     [
         Election,
@@ -70,6 +76,13 @@ const FAULTS: [Fault; 28] = {
         Reassignment,
         Removal,
         ReplacedDisk,
+        Ambiguity,
+        Ambiguity,
+        Oversized,
+        Severed,
+        IgnoredImports,
+        Verification,
+        RestoredBackup,
     ]
 };
 
@@ -77,6 +90,10 @@ pub fn play(seed: u64, is_logged: bool) -> Counts {
     let mut random = fastrand::Rng::with_seed(!seed);
     let nodes = [1, 2, 3, 3, 3, 3, 3, 3, 4, 5][random.usize(..10)];
     let mut world = World::new(seed, nodes, random.u8(..4) == 0, is_logged);
+    world.service = Service { has_digest: random.bool(), has_position: random.bool() };
+    if random.u8(..8) == 0 {
+        world.nodes.iter_mut().for_each(|node| node.is_former = random.bool());
+    }
     // Each history has few kinds of faults, so that they meet often.
     let faults: Vec<Fault> = (0..random.usize(1..8)).map(|_| FAULTS[random.usize(..FAULTS.len())]).collect();
     let mut pick = |choices: [u32; 4]| choices[random.usize(..4)];
@@ -93,6 +110,9 @@ pub fn play(seed: u64, is_logged: bool) -> Counts {
         world.set_rates(rates);
         let pause = world.up_to(pace);
         world.run_for(pause);
+        if world.chance(100) {
+            world.check_disks();
+        }
         if world.chance(50) {
             let node = world.random.usize(..nodes);
             disks.push((node, world.nodes[node].disk.clone()));
@@ -106,9 +126,10 @@ pub fn play(seed: u64, is_logged: bool) -> Counts {
     }
     world.heal();
     drills::recovers(&mut world);
-    if nodes >= 3 {
+    if nodes >= 3 && world.nodes.iter().all(|node| !node.is_former) {
         drills::ALL[world.random.usize(..drills::ALL.len())](&mut world);
     }
+    world.check_disks();
     world.records.counts
 }
 
@@ -122,7 +143,8 @@ impl World {
         let longest = ms(if self.chance(20) { 2_000 } else { 10 });
         let takes = self.up_to(longest);
         let wish = match self.random.u8(..10) {
-            0..=4 => Wish::Write { method: Method::Append, takes },
+            0..=2 => Wish::Write { method: Method::Push, takes },
+            3..=4 => Wish::Write { method: Method::Append, takes },
             5 => Wish::Write { method: Method::AppendIfOdd, takes },
             6..=8 => Wish::Read { messages: 1 },
             _ => Wish::Read { messages: 4 },
@@ -184,6 +206,15 @@ impl World {
                 self.begin(Wish::Write { method: Method::Poison, takes: ms(2) }, ms(5_000));
             }
             Fault::Clock => _ = self.begin(Wish::Write { method: Method::AppendWithClock, takes: ms(2) }, ms(5_000)),
+            Fault::Ambiguity => self.nodes[node].ambiguous_until = until,
+            Fault::Severed => self.nodes[node].severed_until = until,
+            Fault::Oversized => _ = self.begin(Wish::Write { method: Method::Oversized, takes: ms(2) }, ms(5_000)),
+            Fault::RestoredBackup => {
+                _ = self.begin(Wish::Write { method: Method::Restore, takes: lasts / 4 }, ms(5_000))
+            }
+            Fault::Verification => self.verify(),
+            Fault::IgnoredImports if self.nodes[node].is_former => {}
+            Fault::IgnoredImports => self.nodes[node].ignores_imports_until = until,
             Fault::Trim => self.trim(node),
             Fault::Outage => self.database.down_until = until,
             Fault::Restore if self.primary().is_some() => self.restore(),
@@ -213,20 +244,29 @@ impl World {
         }
     }
 
+    pub fn verify(&mut self) {
+        let call = self.begin(Wish::Write { method: Method::Verify, takes: ms(2) }, ms(5_000));
+        self.records.verifications.insert(call);
+    }
+
     fn trim(&mut self, node: usize) {
         let head = self.nodes[node].disk.entries.back().map_or(0, |entry| entry.position.index);
         let excess = head.saturating_sub(self.random.u64(..8));
         self.deliver(node, Input::Trim { expired: head, excess });
     }
 
-    /// An empty or older disk, which no supervisor notices. It comes alone: with a second fault the data can be lost.
+    /// An empty or older disk, or a damaged log, which no supervisor notices. It comes alone: with a second fault the data can be lost.
     fn replace_disk(&mut self, node: usize, disks: &[(usize, Disk)]) {
         self.heal();
         drills::recovers(self);
         self.records.count("replaced disks");
         let older = disks.iter().rfind(|(of, _)| *of == node && self.random.bool());
         self.kill(node, true, ms(1));
-        self.nodes[node].disk = older.map(|(_, disk)| disk.clone()).unwrap_or_default();
+        self.nodes[node].disk = match older {
+            _ if self.chance(300) => self.nodes[node].disk.without_log(),
+            Some((_, disk)) => disk.clone(),
+            None => Disk::default(),
+        };
         (self.nodes[node].disk.has_rebooted, self.nodes[node].has_lost_data) = (true, true);
         self.run_for(ms(2));
         let (others, until) = ((0..self.nodes.len()).filter(|other| *other != node), self.now.after(ms(1_000)));

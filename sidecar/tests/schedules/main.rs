@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `world` | the clock and the network |
-//! | `node`, `service` | a driver with its disk, and a service that appends to a list |
+//! | `node`, `handlers`, `service` | a driver with its disk, its calls, and a service that appends to a list |
 //! | `database` | supervisors, the copier and their database |
 //! | `client` | clients with their routers |
 //! | `records` | what clients were told, and what must hold always |
@@ -15,6 +15,7 @@ mod client;
 mod database;
 mod drills;
 mod faults;
+mod handlers;
 mod node;
 mod records;
 mod scenarios;

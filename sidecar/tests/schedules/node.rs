@@ -2,13 +2,13 @@
 
 use crate::{
     client::{Attempt, Ending},
-    service::{Body, Data, Method, Values},
+    service::{Body, Data, Values},
     world::{ROUTER, SUPERVISOR, World, ms},
 };
 use quorate::rules::time::Timestamp;
 use quorate_sidecar::protocol::{
-    Call, CallId, Durable, Effect, Entry, Executed, History, Input, Position, Refusal, Replica, RequestId,
-    SnapshotHeader, State, Stored, Suspended,
+    Action, Call, CallId, Context, Durable, Effect, Entry, Event, Extent, History, Input, Position, Refusal, Replica,
+    RequestId, SnapshotHeader, State, Stored, Suspended,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,6 +21,10 @@ type Table = BTreeMap<RequestId, Body>;
 pub struct Disk {
     pub data: Data,
     pub durable: Durable,
+    extent: Option<Extent>,
+    /// What was confirmed when each entry was logged, by its index.
+    confirmed: BTreeMap<u64, Position>,
+    has_lost_log: bool,
     pub start: Option<Position>,
     pub entries: VecDeque<Entry<Body>>,
     has_intent: bool,
@@ -49,20 +53,23 @@ pub enum Caller {
 
 /// What a process loses when it ends.
 #[derive(Default)]
-struct Memory {
+pub struct Memory {
     replica: Option<Replica<Body>>,
     suspended: Option<Suspended>,
     wake: Option<Timestamp>,
     calls: BTreeMap<CallId, Caller>,
     /// By ticket. `None` until the snapshot arrives.
-    snapshots: BTreeMap<u64, Option<(Data, Table)>>,
-    is_executing: bool,
+    pub snapshots: BTreeMap<u64, Option<(Data, Table)>>,
+    pub is_executing: bool,
+    /// Whether a handler runs whose call has ended.
+    pub has_handler: bool,
+    extent: Option<Extent>,
 }
 
 #[derive(Default)]
 pub struct Node {
     pub disk: Disk,
-    memory: Memory,
+    pub memory: Memory,
     pub process: u64,
     pub is_down: bool,
     pub frozen_until: Timestamp,
@@ -71,11 +78,29 @@ pub struct Node {
     pub slower_by: Duration,
     pub full_until: Timestamp,
     pub unreachable_until: Timestamp,
+    pub ambiguous_until: Timestamp,
+    pub severed_until: Timestamp,
+    pub ignores_imports_until: Timestamp,
+    /// Whether it runs version 1 of the protocol, until it is killed.
+    pub is_former: bool,
     /// Whether its disk was replaced, and it has not caught up since.
     pub has_lost_data: bool,
 }
 
 impl Disk {
+    /// What is left after a damaged log was set aside.
+    pub fn without_log(&self) -> Disk {
+        Disk { data: self.data.clone(), has_lost_log: true, ..Disk::default() }
+    }
+
+    fn context(&self) -> Context<Body> {
+        let mut context = Context::new(Body::purpose);
+        context.extent = self.extent;
+        context.confirmed = self.confirmed.values().last().copied();
+        context.has_lost_log = self.has_lost_log;
+        context
+    }
+
     fn stored(&self) -> Stored {
         let mut history = self.start.map(History::new);
         history.iter_mut().for_each(|history| self.entries.iter().for_each(|entry| history.push(entry.position)));
@@ -111,11 +136,11 @@ impl World {
         self.in_process(node, self.nodes[node].process, event);
     }
 
-    pub fn deliver(&mut self, node: usize, input: Input<Body>) {
+    pub fn deliver(&mut self, node: usize, input: impl Into<Event<Body>> + 'static) {
         self.at_node(node, move |world| world.handle(node, input));
     }
 
-    fn later(&mut self, node: usize, pause: Duration, event: impl FnOnce(&mut World) + 'static) {
+    pub fn later(&mut self, node: usize, pause: Duration, event: impl FnOnce(&mut World) + 'static) {
         let process = self.nodes[node].process;
         self.after(pause, move |world| world.in_process(node, process, event));
     }
@@ -136,12 +161,20 @@ impl World {
         }
     }
 
-    pub fn handle(&mut self, node: usize, input: Input<Body>) {
-        self.log(node, &input);
+    pub fn handle(&mut self, node: usize, event: impl Into<Event<Body>>) {
+        let event = match event.into() {
+            Event::Message(from, message, _) if self.nodes[node].is_former => Input::Message(from, message).into(),
+            event => event,
+        };
+        self.log(node, &event);
         let (seed, evicts) = (self.random.u64(..), self.chance(300));
-        let Node { disk, memory, .. } = &mut self.nodes[node];
-        let open = || Replica::open(self.names[node].clone(), disk.stored(), seed, memory.suspended.take());
-        let output = memory.replica.get_or_insert_with(open).handle(self.now, input);
+        let Node { disk, memory, is_former, .. } = &mut self.nodes[node];
+        let name = &self.names[node];
+        let open = || match is_former {
+            true => Replica::open(name.clone(), disk.stored(), seed, memory.suspended.take()),
+            false => Replica::new(name.clone(), disk.stored(), disk.context(), seed, memory.suspended.take()),
+        };
+        let output = memory.replica.get_or_insert_with(open).step(self.now, event);
         if std::mem::replace(&mut memory.wake, output.wake) != output.wake
             && let Some(wake) = output.wake
         {
@@ -151,9 +184,14 @@ impl World {
                 }
             });
         }
-        for effect in output.effects {
-            self.log((node, "->"), &effect);
-            self.carry_out(node, effect);
+        for action in output.actions {
+            self.log((node, "->"), &action);
+            match action {
+                Action::Effect(effect) => self.carry_out(node, effect),
+                Action::Inspect => self.inspect(node),
+                Action::SetExtent(extent) if !self.nodes[node].is_former => self.nodes[node].memory.extent = extent,
+                _ => {}
+            }
             if let Some((left, with_machine)) = self.nodes[node].dies_after.take() {
                 if left == 0 {
                     let pause = self.up_to(ms(1_000));
@@ -162,15 +200,18 @@ impl World {
                 self.nodes[node].dies_after = Some((left - 1, with_machine));
             }
         }
-        if evicts && self.nodes[node].is_idle() {
+        if evicts && !self.keeps_replicas && self.nodes[node].is_idle() {
             let memory = &mut self.nodes[node].memory;
             memory.suspended = memory.replica.take().unwrap().suspend();
         }
     }
 
     fn carry_out(&mut self, node: usize, effect: Effect<Body>) {
-        let Node { disk, memory, process, .. } = &mut self.nodes[node];
+        let Node { disk, memory, process, is_former, .. } = &mut self.nodes[node];
         let process = *process;
+        let replica = memory.replica.as_ref().unwrap();
+        let standing = Some(replica.standing()).filter(|_| !*is_former);
+        let execution = replica.execution();
         match effect {
             Effect::Persist(durable) => {
                 // The data of a removed or renamed repository may have left the path.
@@ -182,11 +223,15 @@ impl World {
                     disk.data = Data::default();
                 }
                 (disk.durable, disk.unsynced, disk.has_rebooted) = (durable, 0, false);
+                disk.extent = memory.extent;
             }
             Effect::LogIntent => disk.has_intent = true,
             Effect::DropIntent => disk.has_intent = false,
             Effect::LogEntry(entry) => {
                 disk.table.extend(entry.write.as_ref().map(|write| (write.id, write.response.clone())));
+                if let Some(confirmed) = standing.and_then(|standing| standing.confirmed) {
+                    disk.confirmed.insert(entry.position.index, confirmed.min(entry.position));
+                }
                 disk.entries.push_back(entry);
                 (disk.has_intent, disk.unsynced) = (false, disk.unsynced + 1);
             }
@@ -194,6 +239,7 @@ impl World {
                 disk.table =
                     snapshot.map(|ticket| memory.snapshots.remove(&ticket).flatten().unwrap().1).unwrap_or_default();
                 (disk.start, disk.entries, disk.has_intent, disk.unsynced) = (start, VecDeque::new(), false, 0);
+                disk.confirmed.clear();
             }
             Effect::TrimLog(start) => {
                 disk.entries.retain(|entry| entry.position.index > start.index);
@@ -203,17 +249,23 @@ impl World {
                 let row = disk.table.get(&id).cloned();
                 self.later(node, Duration::from_micros(50), move |world| world.handle(node, Input::Found(row)));
             }
-            Effect::Execute { request, .. } => self.execute(node, request),
+            Effect::Execute { request, .. } => self.execute(node, request, execution.unwrap()),
             Effect::Read(call) => self.read(node, call, ms(3)),
             Effect::Release(call) => self.release(node, call),
-            Effect::Respond(call, Body::Response { is_ok, seen }) => {
+            Effect::Respond(call, response) => {
                 let Some(Caller::Writer(attempt)) = memory.calls.remove(&call) else {
                     panic!("no write waits for {call:?}")
                 };
-                self.responded(attempt, Some(is_ok), &seen);
+                match response {
+                    Body::Response { is_ok, seen } => self.responded(attempt, Some(is_ok), &seen),
+                    Body::Ambiguous => self.check_all_or_none(attempt.call),
+                    _ => assert!(
+                        self.records.verifications.contains(&attempt.call),
+                        "a write gets a digest as its response"
+                    ),
+                }
                 self.send(node, ROUTER, move |world| world.attempt_ended(attempt, Ending::Responded));
             }
-            Effect::Respond(_, request) => panic!("{request:?} is no response"),
             Effect::Done(call) => {
                 let Some(Caller::Copier(record)) = memory.calls.remove(&call) else {
                     panic!("no copier waits for {call:?}")
@@ -238,7 +290,7 @@ impl World {
             Effect::Import(ticket) => self.import(node, ticket),
             Effect::Remove => self.work(node, ms(5), move |world| {
                 world.nodes[node].disk.data = Data::default();
-                Input::Removed(!world.chance(world.network.lost))
+                Input::Removed(!world.chance(world.network.lost)).into()
             }),
             Effect::Diverged(_) => self.records.count("divergences"),
             Effect::Outvoted(_) => self.records.count("outvoted primaries"),
@@ -247,47 +299,14 @@ impl World {
                 let entry = |index: u64| disk.entries[usize::try_from(index - first).unwrap()].clone();
                 let (message, from) = (message.map(|range| range.map(entry).collect()), self.names[node].clone());
                 let to = self.index(&to);
-                self.post(node, to, move |world| match world.nodes[to].is_down {
-                    true => world.disconnect(to, node),
-                    false => world.deliver(to, Input::Message(from, message)),
+                self.post(node, to, move |world| match standing {
+                    _ if world.nodes[to].is_down => world.disconnect(to, node),
+                    Some(standing) => world.deliver(to, Event::Message(from, message, standing)),
+                    None => world.deliver(to, Input::Message(from, message)),
                 });
             }
             Effect::Ask(request) => self.post(node, SUPERVISOR, move |world| world.ask(node, request)),
         }
-    }
-
-    /// Runs the two halves of the service's work: the change of its data, and later the response.
-    fn work(&mut self, node: usize, takes: Duration, change: impl FnOnce(&mut World) -> Input<Body> + 'static) {
-        let is_executing = std::mem::replace(&mut self.nodes[node].memory.is_executing, true);
-        assert!(!is_executing, "the service has two writes or imports of one repository at a time");
-        let takes = takes + self.nodes[node].slower_by;
-        let first = self.up_to(takes);
-        self.later(node, first, move |world| {
-            let result = change(world);
-            world.check_replicas();
-            world.later(node, takes - first, move |world| {
-                world.nodes[node].memory.is_executing = false;
-                world.handle(node, result);
-            });
-        });
-    }
-
-    fn execute(&mut self, node: usize, request: Body) {
-        let Body::Request { method, value, takes } = request else { panic!("{request:?} is no request") };
-        self.work(node, takes, move |world| {
-            let (clock, crashes) = (world.number(), method == Method::Poison && world.clients.is_poison_active);
-            let Node { disk, full_until, unreachable_until, .. } = &mut world.nodes[node];
-            if world.now < *unreachable_until {
-                return Input::Executed(Executed::NotSent);
-            }
-            world.records.executed(value);
-            if crashes {
-                world.records.count("crashes of the service");
-            }
-            let is_applied = world.now >= *full_until && !(crashes && clock.is_multiple_of(2));
-            let executed = if is_applied { disk.data.execute(method, value, clock) } else { disk.data.error() };
-            Input::Executed(if crashes { Executed::Crashed } else { executed })
-        });
     }
 
     fn read(&mut self, node: usize, call: CallId, within: Duration) {
@@ -358,21 +377,6 @@ impl World {
         self.handle(node, Input::Snapshot(ticket, header));
     }
 
-    fn import(&mut self, node: usize, ticket: u64) {
-        self.records.count("imports");
-        let longest = ms(if self.chance(200) { 1_000 } else { 20 });
-        let takes = self.up_to(longest);
-        self.work(node, takes, move |world| {
-            let is_heard = !world.chance(world.network.lost);
-            let Node { disk, memory, full_until, unreachable_until, .. } = &mut world.nodes[node];
-            let works = world.now >= (*full_until).max(*unreachable_until);
-            if works {
-                disk.data = memory.snapshots[&ticket].clone().unwrap().0;
-            }
-            Input::Imported(works && is_heard)
-        });
-    }
-
     fn disconnect(&mut self, dead: usize, from: usize) {
         let name = self.names[dead].clone();
         self.send(dead, from, move |world| world.deliver(from, Input::Disconnected(name)));
@@ -381,12 +385,14 @@ impl World {
     /// Ends the sidecar with its service, and starts them after a pause.
     pub fn kill(&mut self, node: usize, with_machine: bool, pause: Duration) {
         self.log(node, ("is killed", with_machine, pause));
+        self.nodes[node].is_former = false;
         let lost = self.random.usize(..=self.nodes[node].disk.unsynced);
         let Node { disk, memory, process, is_down, frozen_until, dies_after, .. } = &mut self.nodes[node];
         (*process, *is_down, *frozen_until, *dies_after) = (*process + 1, true, Timestamp::default(), None);
         if with_machine {
             for entry in disk.entries.split_off(disk.entries.len() - lost) {
                 entry.write.iter().for_each(|write| _ = disk.table.remove(&write.id));
+                disk.confirmed.remove(&entry.position.index);
             }
             (disk.unsynced, disk.has_rebooted) = (0, true);
             disk.has_intent &= !disk.durable.is_unsynced;

@@ -28,6 +28,8 @@ struct Began {
 #[derive(Default)]
 pub struct Records {
     pub counts: Counts,
+    /// The calls that are verifications.
+    pub verifications: BTreeSet<u64>,
     lifetimes: BTreeMap<RepositoryId, Lifetime>,
     calls: BTreeMap<u64, Began>,
     executed: BTreeSet<u64>,
@@ -97,6 +99,30 @@ impl World {
             failed.insert(call);
         }
         self.check_replicas();
+    }
+
+    /// A write has ended with an ambiguous status.
+    pub fn check_all_or_none(&self, value: u64) {
+        let is_current = self.primary().is_some() && self.records.calls[&value].lifetime == self.claim().repository;
+        let in_sync = self.database.rows.in_sync().map(|node| &self.nodes[node]).filter(|node| !node.has_lost_data);
+        let copies = in_sync.map(|node| node.disk.data.values.iter().filter(|own| **own == value).count());
+        let copies = Vec::from_iter(copies.collect::<BTreeSet<_>>());
+        let is_settled = matches!(copies[..], [] | [0] | [1]);
+        assert!(
+            is_settled || !is_current || self.database.reports.is_some(),
+            "a write is on some in-sync replicas only"
+        );
+    }
+
+    /// Compares the disks that claim one position. No response need have shown a difference.
+    pub fn check_disks(&self) {
+        let at_rest = self.nodes.iter().filter(|node| !node.memory.is_executing && !node.is_down);
+        let mut by_position = BTreeMap::new();
+        for (position, node) in at_rest.filter_map(|node| Some((node.state().position()?, node))) {
+            let values = &node.disk.data.values;
+            assert!(values.iter().collect::<BTreeSet<_>>().len() == values.len(), "a disk has a write twice");
+            assert!(*by_position.entry(position).or_insert(values) == values, "disks differ at one position");
+        }
     }
 
     pub fn check_replicas(&mut self) {

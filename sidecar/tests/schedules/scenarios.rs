@@ -291,3 +291,15 @@ fn the_log_of_a_removed_repository_does_not_count_for_the_next_one_with_its_id()
     world.deliver(1, Input::Fence(Claim { epoch: claim.epoch.next().unwrap(), ..claim }));
     assert_eq!(world.nodes[1].state(), State::Blank);
 }
+
+#[test]
+fn a_replica_that_was_dropped_during_a_read_and_has_lost_its_log_catches_up_without_a_call() {
+    let mut world = cluster();
+    world.keeps_replicas = true;
+    world.completes(READ, ms(500)).unwrap();
+    world.kill(2, false, ms(1_000));
+    world.nodes[2].disk = world.nodes[2].disk.without_log();
+    world.completes(READ, ms(500)).unwrap();
+    assert!(!world.is_in_sync(2));
+    assert!(world.run_until(ms(10_000), |world| world.is_in_sync(2)));
+}

@@ -1,6 +1,6 @@
 //! The clock, the queue of events and the network.
 
-use crate::{client::Clients, database::Database, node::Node, records::Records};
+use crate::{client::Clients, database::Database, node::Node, records::Records, service::Service};
 use quorate::rules::{ids::Storage, time::Timestamp};
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
@@ -36,8 +36,11 @@ pub struct World {
     pub database: Database,
     pub clients: Clients,
     pub records: Records,
+    pub service: Service,
     /// Whether the data always stays at a path that gets another repository.
     pub keeps_data: bool,
+    /// Whether idle replicas always stay in memory.
+    pub keeps_replicas: bool,
     events: BTreeMap<(Timestamp, u64), Event>,
     last_number: u64,
     is_logged: bool,
@@ -55,7 +58,9 @@ impl World {
             database: Database::default(),
             clients: Clients::default(),
             records: Records::default(),
+            service: Service::default(),
             keeps_data: false,
+            keeps_replicas: false,
             events: BTreeMap::new(),
             last_number: 0,
             is_logged,

@@ -1,0 +1,125 @@
+//! The whole contract with a driver: [`Input`] and [`Effect`], whose shapes are released, and what stands beside them.
+
+use super::{Effect, Entry, Extent, Input, Logged, Message, Position, Standing};
+use quorate::rules::{ids::Storage, time::Timestamp};
+
+/// What a request does to the data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// A client's write, with which a service may store its position.
+    Write,
+    /// Replaces all data by a backup, the stored position included.
+    Restore,
+    /// Changes nothing. Its result is the digest of the data.
+    Verification,
+    /// The same, in place of a write that has ended with an ambiguous status.
+    Settlement,
+}
+
+/// What a driver knows beside [`Stored`](super::Stored).
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Context<B> {
+    /// The last [`Action::SetExtent`] that was persisted.
+    pub extent: Option<Extent>,
+    /// [`Standing::confirmed`] as of the last entry in the log.
+    pub confirmed: Option<Position>,
+    /// Whether the node has ever lost a log, so that a replica without one may have had one.
+    pub has_lost_log: bool,
+    /// Classifies a request.
+    pub purpose: fn(&B) -> Purpose,
+}
+
+impl<B> Context<B> {
+    /// That of a new node.
+    #[must_use]
+    pub fn new(purpose: fn(&B) -> Purpose) -> Self {
+        Self { extent: None, confirmed: None, has_lost_log: false, purpose }
+    }
+}
+
+/// Something that has happened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event<B> {
+    /// Any of those.
+    Input(Input<B>),
+    /// [`Input::Message`] from a peer that sends its standing.
+    Message(Storage, Message<Vec<Entry<B>>>, Standing),
+    /// The result of [`Effect::Execute`]: this error, which the service's gRPC library may have sent although the handler has committed.
+    Ambiguous(B, Evidence<B>),
+    /// The result of [`Action::Inspect`]. `None`: the service does not tell its position.
+    Inspected(Option<Applied>),
+    /// The result of [`Effect::Import`]: the service has reported success, but its digest is not that of the snapshot.
+    ImportDiffers,
+}
+
+impl<B> From<Input<B>> for Event<B> {
+    fn from(input: Input<B>) -> Self {
+        Self::Input(input)
+    }
+}
+
+/// What a driver has found out after an ambiguous status, once the handler has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Evidence<B> {
+    /// The service has told its position.
+    Position {
+        /// By [`Applied::includes`].
+        is_applied: bool,
+    },
+    /// On a primary: the replicas still have the data from before the write, so a comparison with them shows whether it was applied.
+    Comparison {
+        /// A [`Purpose::Settlement`], which is logged in place of the write.
+        request: B,
+        /// Of the data now. `None`: there is no digest, and the request's result on replicas is 0.
+        digest: Option<u64>,
+    },
+    /// Nothing.
+    None,
+}
+
+/// The last write of a replica, by two accounts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Applied {
+    /// The position that the service has stored.
+    pub stored: Option<Position>,
+    /// The last successful [`Purpose::Write`] that was logged since the last import or restore.
+    pub logged: Option<Position>,
+}
+
+/// What the driver must do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Action<B> {
+    /// Any of those.
+    Effect(Effect<B>),
+    /// Store this with the next [`Effect::Persist`], in one step.
+    SetExtent(Option<Extent>),
+    /// Wait until no earlier call can still change the data, and then ask the service for its position.
+    Inspect,
+}
+
+/// The result of one event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Actions<B> {
+    /// To be carried out in order.
+    pub actions: Vec<Action<B>>,
+    /// When to pass [`Input::Timer`]. Replaces the earlier time.
+    pub wake: Option<Timestamp>,
+}
+
+/// The entry for which [`Effect::Execute`] calls the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Execution {
+    /// For the service to store.
+    pub position: Position,
+    /// On a replica: the primary's [`Logged::digest`].
+    pub expected: Option<u64>,
+}
+
+impl Execution {
+    pub(super) fn of<B>(entry: &Entry<B>) -> Self {
+        Self { position: entry.position, expected: entry.write.as_ref().and_then(|Logged { digest, .. }| *digest) }
+    }
+}
