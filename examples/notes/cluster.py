@@ -190,7 +190,8 @@ class Cluster:
         }
         service = [sys.executable, HERE / "faulty.py", "--listen", address, "--data", data]
         if self.commands:
-            flags |= {c: f"{sys.executable} {HERE}/commands.py {c} {data}" for c in ("export", "remove", "digest")}
+            verbs = ("export", "remove", "digest", "position")
+            flags |= {verb: f"{sys.executable} {HERE}/commands.py {verb} {data}" for verb in verbs}
             flags["import"] = f"sh {self.folder}/import {data}"
             service.append("--no-snapshots")
         join = ["--join"] if node in LATER else []

@@ -1,4 +1,4 @@
-"""Snapshots for a service that has no methods for them: commands.py export|import|remove|digest DIRECTORY."""
+"""Snapshots for a service that has no methods for them: commands.py export|import|remove|digest|position DIRECTORY."""
 
 import hashlib
 import marshal
@@ -26,20 +26,25 @@ def main() -> None:
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("PRAGMA synchronous = FULL")
         db.execute("CREATE TABLE IF NOT EXISTS notes (id TEXT PRIMARY KEY, created_ms INTEGER, body BLOB)")
+        db.execute("CREATE TABLE IF NOT EXISTS applied (position TEXT)")
         match command:
             case "export":
                 sys.stdout.buffer.writelines(export(db))
             case "import":
                 db.execute("DELETE FROM notes")
+                db.execute("DELETE FROM applied")
                 while row := marshal.load(sys.stdin.buffer):  # Raises if the end mark is missing.
                     db.execute("INSERT INTO notes VALUES (?, ?, ?)", row)
             case "remove":
-                db.executescript("DELETE FROM notes; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
+                db.executescript("DELETE FROM notes; DELETE FROM applied; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
             case "digest":
                 digest = hashlib.sha256()
                 for piece in export(db):
                     digest.update(piece)
                 print(digest.hexdigest())
+            case "position":
+                for (position,) in db.execute("SELECT position FROM applied"):
+                    print(position)
             case _:
                 sys.exit(__doc__)
 

@@ -77,6 +77,7 @@ class Drills:
         "restart",
         "rolling",
         "kill",
+        "position",
         "silent",
         "busy",
         "empty",
@@ -154,12 +155,15 @@ class Drills:
                 self.settle()
                 yield f"the {role} {node}: {self.client.latency(start)}"
 
+    def kill_after_commit(self, node, which):
+        (self.cluster.folder / "kill").write_text(str(self.cluster.pid(node, which)))
+        (self.cluster.folder / "kill").rename(self.cluster.folder / node / "kill")
+
     def kill(self):
         for which, during in itertools.product(("service", "sidecar"), (False, True)):
             node, start, imports = self.cluster.primary(), time.monotonic(), self.cluster.imports()
             if during:
-                (self.cluster.folder / "kill").write_text(str(self.cluster.pid(node, which)))
-                (self.cluster.folder / "kill").rename(self.cluster.folder / node / "kill")
+                self.kill_after_commit(node, which)
             else:
                 with self.client.turn:
                     os.kill(self.cluster.pid(node, which), signal.SIGKILL)
@@ -171,6 +175,21 @@ class Drills:
             self.check()
             moment = "after a commit, before its response" if during else "between writes"
             yield f"{which}, {moment}: {latency}; {self.cluster.imports() - imports} snapshots"
+
+    def position(self):
+        """A replica is killed when its service has a write that its log lacks."""
+        for which in ("service", "sidecar"):
+            node, imports = self.cluster.replica(), self.cluster.imports()
+            self.kill_after_commit(node, which)
+            self.cluster.processes[node].wait(60)
+            start = time.monotonic()
+            wait(f"{node} is out of sync", lambda: not self.cluster.in_sync())
+            self.cluster.start_node(node)
+            self.settle()
+            yield f"{which} of {node}: in sync {time.monotonic() - start:.1f} s after its end"
+            self.check()
+            if self.cluster.imports() != imports:
+                raise Failure(f"{node} has imported a snapshot")
 
     def silent(self):
         """The primary's sidecar and service freeze, as if their machine had lost power."""

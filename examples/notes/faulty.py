@@ -12,10 +12,10 @@ NODE = Path(os.environ["NODE"])
 insert, stamp, restore = service.Store.insert, service.stamp, service.Snapshots.Import
 
 
-def faulty_insert(store, tenant, notes):
+def faulty_insert(store, tenant, notes, context):
     if notes[0].body.startswith(b"slow"):
         time.sleep(5)
-    insert(store, tenant, notes)
+    insert(store, tenant, notes, context)
     if (victim := NODE / "kill").exists():  # The worst moment: the write is on disk, and nobody knows.
         pid = int(victim.read_text())
         victim.unlink()

@@ -43,6 +43,7 @@ class Store:
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("PRAGMA synchronous = FULL")
         db.execute("CREATE TABLE IF NOT EXISTS notes (id TEXT PRIMARY KEY, created_ms INTEGER, body BLOB)")
+        db.execute("CREATE TABLE IF NOT EXISTS applied (position TEXT)")
         return db
 
     @contextmanager
@@ -53,13 +54,20 @@ class Store:
             with self.open[tenant] as db:
                 yield db
 
-    def insert(self, tenant: str, notes: Iterable[pb.Note]) -> None:
+    @contextmanager
+    def write(self, tenant: str, context: grpc.ServicerContext) -> Iterator[sqlite3.Connection]:
+        """Begin a transaction that also stores the write's position, so that a crash costs no snapshot."""
         with self.transaction(tenant) as db:
-            db.executemany("INSERT INTO notes VALUES (?, ?, ?)", ((n.id, n.created_ms, n.body) for n in notes))
+            if position := dict(context.invocation_metadata()).get("quorate-position"):
+                db.execute("DELETE FROM applied WHERE position < ?", [position])
+                if db.execute("SELECT * FROM applied").fetchall():
+                    context.abort(grpc.StatusCode.ABORTED, "this position was applied already")
+                db.execute("INSERT INTO applied VALUES (?)", [position])
+            yield db
 
-    def clean(self, tenant: str, before_ms: int) -> int:
-        with self.transaction(tenant) as db:
-            return db.execute("DELETE FROM notes WHERE created_ms < ?", [before_ms]).rowcount
+    def insert(self, tenant: str, notes: Iterable[pb.Note], context: grpc.ServicerContext) -> None:
+        with self.write(tenant, context) as db:
+            db.executemany("INSERT INTO notes VALUES (?, ?, ?)", ((n.id, n.created_ms, n.body) for n in notes))
 
 
 def stamp(note: pb.Note, context: grpc.ServicerContext, index: int = 0) -> pb.Note:
@@ -82,12 +90,12 @@ class Notes(rpc.NotesServicer):
         return name
 
     def Insert(self, note: pb.Note, context: grpc.ServicerContext) -> pb.Note:
-        self.store.insert(self.tenant(context), [stamp(note, context)])
+        self.store.insert(self.tenant(context), [stamp(note, context)], context)
         return note
 
     def Upload(self, batches: Iterator[pb.Batch], context: grpc.ServicerContext) -> pb.Count:
         notes = [stamp(note, context, i) for i, note in enumerate(n for batch in batches for n in batch.notes)]
-        self.store.insert(self.tenant(context), notes)
+        self.store.insert(self.tenant(context), notes, context)
         return pb.Count(notes=len(notes))
 
     def Export(self, request: pb.Empty, context: grpc.ServicerContext) -> Iterator[pb.Batch]:
@@ -104,10 +112,11 @@ class Notes(rpc.NotesServicer):
 
     def Clean(self, request: pb.Empty, context: grpc.ServicerContext) -> pb.Count:
         now_ms = int(dict(context.invocation_metadata())["quorate-time"])
-        return pb.Count(notes=self.store.clean(self.tenant(context), now_ms - KEEP_MS))
+        with self.store.write(self.tenant(context), context) as db:
+            return pb.Count(notes=db.execute("DELETE FROM notes WHERE created_ms < ?", [now_ms - KEEP_MS]).rowcount)
 
 
-class Snapshots(Store, snap_rpc.SnapshotsServicer, snap_rpc.SizesServicer):
+class Snapshots(Store, snap_rpc.SnapshotsServicer, snap_rpc.SizesServicer, snap_rpc.PositionsServicer):
     """What the sidecar calls, unless it has commands."""
 
     def Export(self, request: snap.ExportRequest, context: grpc.ServicerContext) -> Iterator[snap.ExportReply]:
@@ -124,19 +133,25 @@ class Snapshots(Store, snap_rpc.SnapshotsServicer, snap_rpc.SizesServicer):
                     file.seek(0)
                     with self.transaction(request.path) as db:
                         db.execute("DELETE FROM notes")
+                        db.execute("DELETE FROM applied")
                         while file.peek(1):
                             db.execute("INSERT INTO notes VALUES (?, ?, ?)", marshal.load(file))
         return snap.ImportReply()
 
     def Remove(self, request: snap.RemoveRequest, context: grpc.ServicerContext) -> snap.RemoveReply:
-        self.clean(request.path, 2**63 - 1)
         with self.transaction(request.path) as db:
+            db.executescript("DELETE FROM notes; DELETE FROM applied")
             db.executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")  # Deleted rows stay in the file otherwise.
         return snap.RemoveReply()
 
     def Digest(self, request: snap.DigestRequest, context: grpc.ServicerContext) -> snap.DigestReply:
         rows = (sha256(row.data).digest() for row in self.Export(snap.ExportRequest(path=request.path), context))
         return snap.DigestReply(digest=sha256(b"".join(rows)).digest())
+
+    def Applied(self, request: snap.AppliedRequest, context: grpc.ServicerContext) -> snap.AppliedReply:
+        with self.transaction(request.path) as db:
+            [(position,)] = db.execute("SELECT max(position) FROM applied")
+        return snap.AppliedReply(position=position)
 
     def List(self, request: snap.ListRequest, context: grpc.ServicerContext) -> Iterator[snap.RepositorySize]:
         for file in self.folder.glob("*.db"):
@@ -171,6 +186,7 @@ def main() -> None:
         snapshots = Snapshots(given.data)
         snap_rpc.add_SnapshotsServicer_to_server(snapshots, server)
         snap_rpc.add_SizesServicer_to_server(snapshots, server)
+        snap_rpc.add_PositionsServicer_to_server(snapshots, server)
     server.add_insecure_port(given.listen)
     server.start()
     signal.sigwait(stops)

@@ -1,5 +1,7 @@
 //! `quorate sidecar`: a [`Sidecar`] as a process of its own, with its port, its signals and the process of its service.
 
+mod service;
+
 use crate::{
     cli::{Exit, How, Trouble, change::report, client::Client},
     daemon::{LogFormat, log},
@@ -9,33 +11,18 @@ use quorate::{rules::backoff::Backoff, transport::NodeAddress};
 use quorate_router::port::{acceptor, secured};
 use quorate_server::model::{JOIN_REASON, PlacementOperation};
 use quorate_sidecar::{CommandLines, Commands, Settings, Sidecar, Snapshots, connect};
-use rustix::process::{Pid, Signal, kill_process_group};
 use sd_notify::{NotifyState, notify};
-use std::{
-    convert::Infallible,
-    ffi::OsString,
-    fmt::Display,
-    fs::{File, TryLockError},
-    io,
-    net::SocketAddr,
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use service::Service;
+use std::{convert::Infallible, ffi::OsString, fmt::Display, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     net::TcpListener,
-    process::{Child, Command},
     signal::unix::{SignalKind, signal},
-    time::{Instant, sleep, timeout},
+    time::sleep,
 };
 use tokio_rustls::TlsAcceptor;
 
-/// How long the service may take to end after SIGTERM.
-const SERVICE_STOP_MAX: Duration = Duration::from_secs(30);
 /// Pause after a connection could not be accepted, as without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long the service of a killed sidecar may take to end.
-const LOCK_WAIT: Duration = Duration::from_secs(10);
 /// The time for which the sidecar outlives its service, to tell routers which write has crashed it.
 const LAST_WORDS: Duration = Duration::from_millis(250);
 
@@ -48,6 +35,8 @@ pub(crate) struct Plan {
     pub(crate) service: NodeAddress,
     /// `None`: the service has the methods.
     pub(crate) snapshots: Option<CommandLines>,
+    /// The command for the applied position, if there is one.
+    pub(crate) position: Vec<OsString>,
     /// Empty: something else starts the service.
     pub(crate) command: Vec<OsString>,
     pub(crate) json_log: bool,
@@ -74,7 +63,9 @@ pub(crate) fn run(plan: Plan) -> Result<Exit, Trouble> {
     Ok(ended.map_or_else(|why| why.exit, |()| Exit::Well))
 }
 
-async fn serve(Plan { settings, listen, service, snapshots, command, join, .. }: Plan) -> Result<(), Trouble> {
+async fn serve(
+    Plan { settings, listen, service, snapshots, position, command, join, .. }: Plan,
+) -> Result<(), Trouble> {
     let (mut terminated, mut interrupted) =
         (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
     let identity = settings.dial.tls_identity.as_ref();
@@ -84,10 +75,13 @@ async fn serve(Plan { settings, listen, service, snapshots, command, join, .. }:
     std::fs::create_dir_all(&settings.directory)
         .map_err(|error| failed(format!("--data {}: {error}", settings.directory.display())))?;
     let commands = snapshots.map(|lines| Commands::open(settings.directory.join("imports"), lines));
-    let snapshots = commands.transpose().map_err(failed)?.map(|commands| Arc::new(commands) as Arc<dyn Snapshots>);
+    let snapshots = commands
+        .transpose()
+        .map_err(failed)?
+        .map(|commands| Arc::new(commands.with_position(position)) as Arc<dyn Snapshots>);
     let (name, lock) = (settings.name.clone(), settings.directory.join("service.lock"));
     let sidecar = Arc::new(Sidecar::open(settings, connect(service).map_err(failed)?, snapshots).map_err(failed)?);
-    let mut service = if command.is_empty() { None } else { Some(start(&command, &lock).await?) };
+    let mut service = if command.is_empty() { None } else { Some(Service::start(command, lock).await?) };
     tokio::spawn(accept(listener, tls, Arc::clone(&sidecar)));
     tracing::info!(%name, address = %listen, "the sidecar is served");
     _ = notify(&[NotifyState::Ready]);
@@ -95,7 +89,7 @@ async fn serve(Plan { settings, listen, service, snapshots, command, join, .. }:
         _ = terminated.recv() => {}
         _ = interrupted.recv() => {}
         never = add_node(join) => match never {},
-        Some(why) = OptionFuture::from(service.as_mut().map(|service| until_ended(service, &sidecar))) => {
+        Some(why) = OptionFuture::from(service.as_mut().map(|service| service.until_ended(&sidecar))) => {
             sidecar.fail(why.clone());
             sleep(LAST_WORDS).await;
             return Err(failed(why));
@@ -103,7 +97,7 @@ async fn serve(Plan { settings, listen, service, snapshots, command, join, .. }:
     }
     _ = notify(&[NotifyState::Stopping]);
     sidecar.stop().await;
-    OptionFuture::from(service.map(stop)).await.transpose().map(drop)
+    OptionFuture::from(service.as_mut().map(Service::stop)).await.transpose().map(drop)
 }
 
 /// Tries until a supervisor has accepted or refused it. The sidecar runs either way: an expired token must not stop a node that has joined.
@@ -148,53 +142,4 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sidecar: Arc<Si
             }
         }
     }
-}
-
-/// The standard input of the service. Its children inherit the lock, so no sidecar starts beside one that may still finish a write.
-async fn locked(path: &Path) -> io::Result<File> {
-    let (file, deadline) =
-        (File::options().create(true).append(true).read(true).open(path)?, Instant::now() + LOCK_WAIT);
-    loop {
-        match file.try_lock() {
-            Err(TryLockError::WouldBlock) if Instant::now() < deadline => sleep(ACCEPT_PAUSE).await,
-            Err(TryLockError::WouldBlock) => {
-                let why = "an earlier service still runs and has it open. Kill that, and use `exec` in wrapper scripts";
-                return Err(io::Error::other(why));
-            }
-            locked => return Ok(locked.map(|()| file)?),
-        }
-    }
-}
-
-/// In a group of its own, so that Ctrl-C reaches it only after the sidecar has handed its work over.
-async fn start(command: &[OsString], lock: &Path) -> Result<Child, Trouble> {
-    let lock = locked(lock).await.map_err(|error| failed(format!("{}: {error}", lock.display())))?;
-    let mut process = Command::new(std::env::current_exe().map_err(failed)?);
-    process.args(["with-parent", "--"]).args(command).env_remove("NOTIFY_SOCKET").process_group(0);
-    process.stdin(lock).kill_on_drop(true).spawn().map_err(failed)
-}
-
-fn send(service: &Child, signal: Signal) {
-    if let Some(group) = service.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-        _ = kill_process_group(group, signal);
-    }
-}
-
-/// Kills a service that hangs. Returns the cause of its end.
-async fn until_ended(service: &mut Child, sidecar: &Sidecar) -> String {
-    tokio::select! {
-        exited = service.wait() => {
-            exited.map_or_else(|error| error.to_string(), |status| format!("the service has ended with {status}"))
-        }
-        why = sidecar.until_overdue() => {
-            send(service, Signal::KILL);
-            format!("{why}, and is killed")
-        }
-    }
-}
-
-async fn stop(mut service: Child) -> Result<(), Trouble> {
-    send(&service, Signal::TERM);
-    let late = |_| failed(format!("the service did not end within {SERVICE_STOP_MAX:?} after SIGTERM, and is killed"));
-    timeout(SERVICE_STOP_MAX, service.wait()).await.map_err(late)?.map(drop).map_err(failed)
 }

@@ -89,7 +89,6 @@ pub(crate) enum CheckResult {
     Failed,
 }
 
-#[cfg_attr(not(test), allow(dead_code, reason = "the driver's side of the table"))]
 impl Doubts {
     fn table(&self) -> MutexGuard<'_, Table> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -117,6 +116,11 @@ impl Doubts {
             queue.fresh.remove(&(entry.due, repository));
             queue.failed.remove(&(entry.due, repository));
         }
+    }
+
+    /// `None`: none was needed yet.
+    pub(crate) fn has_digest(&self) -> Option<bool> {
+        self.table().has_digest
     }
 
     pub(crate) fn set_has_digest(&self, has_digest: bool) {

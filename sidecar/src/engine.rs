@@ -1,21 +1,29 @@
 //! The public handle of all repositories on one node.
 
 use crate::{
+    callers::Debts,
     doubts::Doubts,
     findings::Findings,
     handshake::{self, Version1Peers},
     link::{Link, Network, SilentPeers, Stream},
-    mailbox::{Caller, Event, Notice, random},
+    mailbox::{Caller, Event, Notice},
     options::Options,
-    payload::{Body, Incomplete, Payload},
+    payload::{Body, Payload},
     protocol::{self, Call, Claim, Input, Refusal, RequestId, Retry, Route, Write},
     read,
     repositories::Repositories,
-    service::{self, Service},
-    snapshot::{Snapshots, TRANSFERS_MAX},
+    service::{
+        self, Service,
+        digests::{Comparison, Digests},
+        handlers::Handlers,
+        positions::Positions,
+        sampling::Sampler,
+    },
+    snapshot::{Snapshots, TRANSFERS_MAX, outvoted},
     store::{Batches, Store},
-    sweep,
+    survey, sweep,
     throttle::Throttle,
+    write,
 };
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -29,9 +37,9 @@ use quorate::rules::{
 use std::{
     collections::{BTreeSet, HashMap},
     io,
-    path::Path,
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, SystemTime},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
@@ -60,6 +68,10 @@ pub struct Ports<S> {
 pub trait Epochs: Send + Sync + 'static {
     /// Returns when a repository's latest election, and the last generation that it got, are on disk.
     fn store(&self, claim: &Claim, recorded: Option<(Epoch, Generation)>) -> BoxFuture<'static, io::Result<()>>;
+    /// All repositories that it has. Their primaries are told when the node has lost its log. Default: none.
+    fn repositories(&self) -> BTreeSet<RepositoryId> {
+        BTreeSet::new()
+    }
 }
 
 /// Why a call has no response from the service.
@@ -84,6 +96,10 @@ pub enum Error {
     /// No write quorum has confirmed the primary before a restore. It had no effect.
     #[error("no write quorum confirms it as the primary")]
     NoQuorum,
+    /// An earlier write had this request id, and another request or other credentials. This attempt was not executed, but the earlier
+    /// write may be the caller's own.
+    #[error("its request id was used by a write with another request or other credentials")]
+    RequestIdReused,
     /// The log's disk has failed. A write may have been applied.
     #[error("the log cannot be written or read: {0}")]
     Log(Arc<io::Error>),
@@ -100,6 +116,14 @@ pub(crate) struct Shared {
     pub(crate) epochs: Arc<dyn Epochs>,
     pub(crate) findings: Findings,
     pub(crate) doubts: Doubts,
+    pub(crate) is_surveyed: watch::Sender<bool>,
+    pub(crate) debts: Debts,
+    pub(crate) digests: Digests,
+    pub(crate) handlers: Handlers,
+    pub(crate) positions: Positions,
+    sampler: Mutex<Sampler>,
+    /// The directory for the exports of outvoted primaries.
+    pub(crate) outvoted: PathBuf,
     /// Why the last sweep could not write to the store.
     pub(crate) failure: Mutex<Option<String>>,
     /// The calls that the service should have ended by now.
@@ -123,6 +147,15 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn now(&self) -> Timestamp {
         self.opened_at.after(self.opened.elapsed())
+    }
+
+    pub(crate) fn sampler(&self) -> MutexGuard<'_, Sampler> {
+        self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns when the handlers that the last process may have left running are known.
+    pub(crate) async fn until_surveyed(&self) {
+        _ = self.is_surveyed.subscribe().wait_for(|is_surveyed| *is_surveyed).await;
     }
 
     /// Runs until the engine is dropped.
@@ -157,7 +190,11 @@ impl Shared {
         retry: Option<Retry>,
         request: Payload,
     ) -> Result<Payload, Error> {
-        let transfer = Duration::from_nanos(request.length.saturating_mul(NANOS_PER_BYTE));
+        let transfer = match Comparison::of(&request) {
+            // A sample must not drop a replica.
+            Comparison::Sample { .. } => self.options.sample_timeout,
+            _ => Duration::from_nanos(request.length.saturating_mul(NANOS_PER_BYTE)),
+        };
         let mut call = self.call(path, Call::Write(route, Write { id, retry, request, transfer }));
         // The primary and a replica may each take the time of a write.
         match timeout(self.options.write_timeout * 2, call.next()).await.map_err(|_| Error::Unconfirmed)?? {
@@ -168,8 +205,8 @@ impl Shared {
     }
 
     /// Returns when a write quorum is equal. If the others outvote the primary, it ends with [`Refusal::Interrupted`].
-    pub(crate) async fn verify(self: &Arc<Self>, path: &str, route: Route) -> Result<(), Error> {
-        let request = Payload { method: service::VERIFY.to_owned(), ..Payload::of(Bytes::new()) };
+    pub(crate) async fn compare(self: &Arc<Self>, path: &str, route: Route, why: Comparison) -> Result<(), Error> {
+        let request = why.into_request();
         let response = self.logged(path, route, RequestId(uuid::Uuid::new_v4().as_u128()), None, request).await?;
         let error = response.inline.filter(|error| !error.is_empty());
         error.map_or(Ok(()), |error| Err(Error::Service(String::from_utf8_lossy(&error).into())))
@@ -221,6 +258,13 @@ impl Engine {
             epochs,
             findings: Findings::default(),
             doubts: Doubts::default(),
+            is_surveyed: watch::Sender::default(),
+            debts: Debts::default(),
+            digests: Digests::default(),
+            handlers: Handlers::default(),
+            positions: Positions::default(),
+            sampler: Mutex::default(),
+            outvoted: outvoted::directory(directory),
             failure: Mutex::default(),
             overdue: watch::Sender::default(),
             supervisors,
@@ -237,13 +281,15 @@ impl Engine {
             shared.findings.set_damaged("", &shared.name, &note);
         }
         shared.spawn(run_batches);
+        shared.spawn(survey::run(Arc::clone(&shared)));
         shared.spawn(sweep::run(Arc::clone(&shared)));
         Ok(Self { shared, _is_open })
     }
 
     /// Executes a write once for its id, and returns its response when the write is confirmed.
     ///
-    /// The service gets `quorate-time` (milliseconds since the Unix epoch) and `quorate-seed`, which are equal on all replicas, and no deadline.
+    /// The service gets `quorate-time` (milliseconds since the Unix epoch), `quorate-seed` and `quorate-position`, which are equal on all
+    /// replicas, and no deadline.
     pub async fn write(
         &self,
         path: &str,
@@ -252,25 +298,7 @@ impl Engine {
         retry: Option<Retry>,
         request: Request<Body>,
     ) -> Result<Response<Body>, Error> {
-        let (shared, arrived, (mut head, body)) = (&self.shared, Instant::now(), request.into_parts());
-        head.headers.remove("grpc-timeout");
-        head.headers.insert(
-            "quorate-time",
-            u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX).into(),
-        );
-        head.headers.insert("quorate-seed", random().into());
-        let (mut request, _) =
-            match shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await {
-                Ok(received) => received,
-                Err(Incomplete::TooLarge) => return Err(Error::TooLarge(shared.options.write_bytes_max)),
-                Err(why) => return Err(Error::Incomplete(why.into())),
-            };
-        head.uri.path().clone_into(&mut request.method);
-        let retry = retry.map(|retry| Retry { age: retry.age + arrived.elapsed(), ..retry });
-        let stored = shared.logged(path, route, id, retry, request).await?;
-        let mut response = Response::new(stored.body());
-        *response.headers_mut() = stored.headers.headers();
-        Ok(response)
+        write::write(&self.shared, path, route, id, retry, request).await
     }
 
     /// A linearizable read. Each part of its response is held until what it may show is confirmed.
@@ -313,7 +341,7 @@ impl Engine {
             },
             Command::Fence(claim) => stored(Input::Fence(claim)).await,
             Command::Resync => stored(Input::Resync).await,
-            Command::Verify(route) => shared.verify(path, route).await,
+            Command::Verify(route) => shared.compare(path, route, Comparison::Verification).await,
             Command::Confirm(route) => {
                 let mut caller = shared.call(path, Call::Read(route));
                 caller.next().await?;

@@ -25,8 +25,13 @@ const BLOCKED_MIN: Duration = Duration::from_secs(2);
 pub(crate) enum Kind {
     Blocked,
     Failing,
-    /// Sent as [`Condition::Failing`], which supervisors of every version know.
     Damaged,
+    /// The service does not store positions as it should.
+    Position,
+    /// Where the export of an outvoted primary is.
+    Kept,
+    /// A snapshot has no digest, although the service offers them.
+    Uncompared,
     Diverged,
     Importing,
     Lagging,
@@ -103,13 +108,12 @@ impl Findings {
 
     /// The disk has returned something else than was written. That is still shown when the replicas have healed.
     pub(crate) fn set_damaged(&self, path: &str, storage: &Storage, why: &str) {
-        insert(
-            &mut self.table(),
-            path,
-            storage.clone(),
-            Kind::Damaged,
-            Condition::Failing(format!("damage on disk: {why}")),
-        );
+        self.note(path, storage, Kind::Damaged, format!("damage on disk: {why}"));
+    }
+
+    /// Shown for an hour. It is sent as [`Condition::Failing`], which supervisors of every version know.
+    pub(crate) fn note(&self, path: &str, storage: &Storage, kind: Kind, text: String) {
+        insert(&mut self.table(), path, storage.clone(), kind, Condition::Failing(text));
     }
 
     /// A repository serves no call. That is shown if it is said again after a while.

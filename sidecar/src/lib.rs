@@ -1,13 +1,14 @@
-//! Log-based replication for an unmodified gRPC service.
+//! Log-based replication for a deterministic gRPC service.
 //!
 //! A [`Sidecar`] is a storage node to supervisors and routers. It wraps any tower service: `quorate sidecar` gives it a connection
 //! ([`connect`]), and a Rust service can give it its own routes. Inside it an [`Engine`] replicates the calls.
 //!
 //! | file | job |
 //! |---|---|
-//! | [`protocol`] | all decisions, as a state machine for each repository |
+//! | `protocol` | all decisions, as a state machine for each repository |
 //! | `node` | the gRPC server around the engine: routers' calls, control streams, peers, health |
-//! | `engine`, `read` | the engine's handle: calls of clients, orders of supervisors |
+//! | `engine`, `read`, `write` | the engine's handle: calls of clients, orders of supervisors |
+//! | `callers` | whose request id it is, and who is throttled |
 //! | `repositories`, `mailbox` | which repositories have a task, what idle ones keep, and how events reach them |
 //! | `driver` | the task of one repository, which carries out the protocol's effects |
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
@@ -16,11 +17,12 @@
 //! | `checksum` | detects damage on disk and in transit |
 //! | `snapshot` | whole repositories: export, import, transfer and backups |
 //! | `findings` | lag, imports and divergence, for operators |
-//! | `doubts` | the replicas that wait for a check by their primary |
+//! | `doubts`, `survey` | the replicas that wait for a check by their primary |
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, unreachable_pub, rustdoc::broken_intra_doc_links, clippy::unwrap_used, clippy::expect_used)]
 
+mod callers;
 mod checksum;
 mod doubts;
 mod driver;
@@ -35,20 +37,23 @@ mod mailbox;
 mod node;
 mod options;
 mod payload;
+#[doc(hidden)]
 pub mod protocol;
 mod read;
 mod repositories;
 mod service;
 mod snapshot;
 mod store;
+mod survey;
 mod sweep;
 mod throttle;
 mod wire;
+mod write;
 
 pub use engine::{Engine, Epochs, Error, Ports};
 pub use link::{Network, Stream};
 pub use node::{Settings, Sidecar, Simulated, connect};
-pub use options::Options;
+pub use options::{Options, ServiceLife};
 pub use payload::Body;
 pub use service::NotSent;
 pub use snapshot::{CommandLines, Commands, Data, Methods, Snapshots, proto};

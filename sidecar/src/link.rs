@@ -148,9 +148,9 @@ async fn pump(
 /// Passes the messages of a stream to their repositories, until it fails or ends.
 pub(crate) async fn receive(shared: &Arc<Shared>, from: Storage, mut stream: Framed) -> io::Result<()> {
     while !stream.has_ended().await? {
-        let (MessageHead { path, message }, entries) = stream.read_message(&shared.store.spool).await?;
+        let (MessageHead { path, message, standing }, entries) = stream.read_message(&shared.store.spool).await?;
         shared.silent.all().remove(&from);
-        shared.repositories.mailbox(shared, &path).message(from.clone(), message.map(|_| entries));
+        shared.repositories.mailbox(shared, &path).message(from.clone(), message.map(|_| entries), standing);
     }
     Ok(())
 }

@@ -3,12 +3,12 @@
 use crate::{
     engine::Error,
     payload::Payload,
-    protocol::{Call, CallId, Entry, Input, Message, Refusal, SnapshotHeader},
+    protocol::{self, Call, CallId, Entry, Input, Message, Refusal, SnapshotHeader, Standing},
     snapshot::Fetched,
     store::{Responses, Trim},
 };
 use quorate::rules::ids::Storage;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Maximum number of messages from other nodes in a mailbox. Each other event answers an effect or belongs to a call.
@@ -21,13 +21,17 @@ pub(crate) fn random() -> u64 {
 
 pub(crate) enum Event {
     Input(Input<Payload>),
+    /// The result of the service's work.
+    Done(protocol::Event<Payload>),
     Message {
-        input: Input<Payload>,
+        message: protocol::Event<Payload>,
         _permit: OwnedSemaphorePermit,
     },
     Call(CallId, Call<Payload>, mpsc::UnboundedSender<Result<Notice, Error>>),
     Fetched(u64, Option<(SnapshotHeader, Fetched)>),
     Trim(Trim),
+    /// A digest has taken this long, which is too long for samples.
+    SlowDigest(Duration),
     /// The task must end, so that the log can be replaced.
     LogDamaged,
     /// The sender is told when the input's effects are on disk.
@@ -102,9 +106,13 @@ impl Mailbox {
         done
     }
 
-    pub(crate) fn message(&self, from: Storage, message: Message<Vec<Entry<Payload>>>) {
+    pub(crate) fn message(&self, from: Storage, message: Message<Vec<Entry<Payload>>>, standing: Option<Standing>) {
+        let message = match standing {
+            Some(standing) => protocol::Event::Message(from, message, standing),
+            None => Input::Message(from, message).into(),
+        };
         if let Ok(_permit) = Arc::clone(&self.messages).try_acquire_owned() {
-            self.post(Event::Message { input: Input::Message(from, message), _permit });
+            self.post(Event::Message { message, _permit });
         }
     }
 

@@ -3,6 +3,18 @@
 use http::HeaderValue;
 use std::{collections::BTreeSet, num::NonZeroU64, time::Duration};
 
+/// What ends the service, and with it the handlers whose calls have broken off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ServiceLife {
+    /// It is a part of this process.
+    InProcess,
+    /// It ends with this process, which also [restarts it](crate::Sidecar::until_restart_is_needed) on request.
+    Managed,
+    /// Something else runs it, so it may still execute a write of the sidecar's last process.
+    Independent,
+}
+
 /// The settings of an [`Engine`](crate::Engine). Without `Debug`, because one is a credential.
 #[derive(Clone)]
 #[non_exhaustive]
@@ -28,6 +40,16 @@ pub struct Options {
     pub volatile_methods: BTreeSet<String>,
     /// Replaces the client's `authorization` on replicas, which may execute a write after its token has expired.
     pub replica_authorization: Option<HeaderValue>,
+    /// Metadata keys that identify a caller, beside those that look like credentials. A request id counts for one caller only.
+    pub caller_keys: BTreeSet<String>,
+    /// The time that a digest may take when replicas are compared after a write. Zero: they never are. Default: 500 ms.
+    pub sample_timeout: Duration,
+    /// How long a handler may run after its call has broken off. Default: ten seconds.
+    pub handler_timeout: Duration,
+    /// Set it for a service behind [`connect`](crate::connect). Default: [`ServiceLife::InProcess`].
+    pub service_life: ServiceLife,
+    /// The size of all exports that are kept of outvoted primaries. Default: 1 GiB.
+    pub outvoted_bytes_max: u64,
     /// For simulations: the log's unsynced end counts as lost exactly if this changes. Nothing is kept outside of the directory.
     #[doc(hidden)]
     pub boot: Option<String>,
@@ -46,6 +68,11 @@ impl Default for Options {
             snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
             volatile_methods: BTreeSet::new(),
             replica_authorization: None,
+            caller_keys: BTreeSet::new(),
+            sample_timeout: Duration::from_millis(500),
+            handler_timeout: Duration::from_secs(10),
+            service_life: ServiceLife::InProcess,
+            outvoted_bytes_max: 1 << 30,
             boot: None,
         }
     }

@@ -1,6 +1,7 @@
 //! A complete request or response. A large body is a file, so that memory does not grow with the size of a write.
 
 use crate::store::{classify, damaged};
+use crate::{callers::Fingerprint, service::digests::Comparison};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -43,6 +44,12 @@ pub(crate) struct Payload {
     /// Of the body in `file`. Entries that were logged in format 1 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) checksum: Option<u64>,
+    /// Of a client's write, in its request and in its response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fingerprint: Option<Fingerprint>,
+    /// In a request to compare digests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) comparison: Option<Box<Comparison>>,
     #[serde(skip)]
     pub(crate) file: Option<Arc<SpoolFile>>,
 }
@@ -78,6 +85,14 @@ impl Payload {
         Self { length: body.len() as u64, inline: Some(body), ..Self::default() }
     }
 
+    pub(crate) fn of_status(status: tonic::Status) -> Self {
+        Self { headers: status.into_http::<()>().headers().into(), ..Self::of(Bytes::new()) }
+    }
+
+    pub(crate) fn code(&self) -> Option<tonic::Code> {
+        self.end().get("grpc-status").map(tonic::Code::from_bytes)
+    }
+
     pub(crate) fn needs_file(&self) -> bool {
         self.inline.is_none()
     }
@@ -94,7 +109,7 @@ impl Payload {
     /// Keeps the place of an unreadable response, so that its write is not executed again. A peer of version 1 serves its status.
     pub(crate) fn into_lost(self) -> Self {
         let status = tonic::Status::unknown("the write was executed, and its response is lost");
-        Self { method: LOST.to_owned(), headers: status.into_http::<()>().headers().into(), ..Self::of(Bytes::new()) }
+        Self { method: LOST.to_owned(), ..Self::of_status(status) }
     }
 
     pub(crate) fn is_lost(&self) -> bool {

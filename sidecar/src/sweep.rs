@@ -1,6 +1,7 @@
-//! The engine's periodic work on the store: syncs it, keeps it within its bounds, and replaces a damaged log.
+//! The engine's periodic work: syncs the store, keeps it within its bounds, replaces a damaged log, and asks for verifications that are due.
 
-use crate::{engine::Shared, mailbox::Event, options::Options, store::Sweeper};
+use crate::{engine::Shared, mailbox::Event, options::Options, service::digests, store::Sweeper, survey};
+use quorate::rules::sidecar::CheckKind;
 use std::{
     io,
     sync::{Arc, PoisonError},
@@ -34,6 +35,7 @@ async fn sweep(shared: &Arc<Shared>, sweeper: &mut Sweeper) -> io::Result<()> {
         if let Some(note) = note {
             shared.findings.set_damaged("", &shared.name, &note);
         }
+        survey::run(Arc::clone(shared)).await;
     }
 
     let now = shared.now();
@@ -44,6 +46,18 @@ async fn sweep(shared: &Arc<Shared>, sweeper: &mut Sweeper) -> io::Result<()> {
         shared.blocking(move |store| Ok((moved.sweep(store, now, log_age_max, log_bytes_max)?, moved))).await?;
     for (path, trim) in trims {
         shared.repositories.mailbox(shared, &path).post(Event::Trim(trim));
+    }
+
+    shared.debts.forget_paid();
+    for path in shared.handlers.take_rechecks(&shared.options) {
+        let key = path.clone();
+        let fence = shared.blocking(move |store| Ok(store.load(&key)?.1.durable.fence)).await?;
+        let (Some(claim), task) = (fence, Arc::clone(shared)) else { continue };
+        shared.spawn(async move {
+            if digests::are_offered(&task, &path).await {
+                task.doubts.add(claim.repository, CheckKind::Verify);
+            }
+        });
     }
     Ok(())
 }

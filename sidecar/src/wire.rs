@@ -11,7 +11,7 @@ use crate::{
     checksum,
     link::Stream,
     payload::{CHUNK, Payload, Spool},
-    protocol::{Claim, Entry, Message, RequestId, SnapshotHeader, WINDOW},
+    protocol::{Claim, Entry, Message, RequestId, SnapshotHeader, Standing, WINDOW},
     store::payloads,
     throttle::Throttle,
 };
@@ -86,12 +86,20 @@ pub(crate) struct MessageHead {
     pub(crate) path: std::sync::Arc<str>,
     /// With the number of its entries.
     pub(crate) message: Message<u64>,
+    #[serde(default)]
+    pub(crate) standing: Option<Standing>,
 }
 
 /// Begins a snapshot. It takes new fields as [`MessageHead`] does.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     pub(crate) header: SnapshotHeader,
+    /// Of the data.
+    #[serde(default)]
+    pub(crate) digest: Option<u64>,
+    /// The source's [`Digests::has_varied`](crate::service::digests::Digests::has_varied).
+    #[serde(default)]
+    pub(crate) digest_varies: bool,
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -201,7 +209,7 @@ impl Framed {
 
     pub(crate) async fn read_message(&mut self, spool: &Spool) -> io::Result<(MessageHead, Vec<Entry<Payload>>)> {
         let head = match self.version {
-            1 => self.read().await.map(|(path, message)| MessageHead { path, message })?,
+            1 => self.read().await.map(|(path, message)| MessageHead { path, message, standing: None })?,
             _ => self.read().await?,
         };
         let mut count = 0;
@@ -226,7 +234,11 @@ impl Framed {
     }
 
     pub(crate) async fn read_snapshot_head(&mut self) -> io::Result<SnapshotHead> {
-        if self.version == 1 { self.read().await.map(|header| SnapshotHead { header }) } else { self.read().await }
+        if self.version == 1 {
+            self.read().await.map(|header| SnapshotHead { header, digest: None, digest_varies: false })
+        } else {
+            self.read().await
+        }
     }
 
     /// The next row of a snapshot's request table. `None` ends the table.

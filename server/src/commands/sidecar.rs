@@ -10,7 +10,7 @@ use quorate::{
     transport::{NodeAddress, TlsIdentity},
 };
 use quorate_server::model::PlacementOperation;
-use quorate_sidecar::{CommandLines, Settings};
+use quorate_sidecar::{CommandLines, ServiceLife, Settings};
 use std::{
     ffi::OsString,
     net::SocketAddr,
@@ -53,6 +53,9 @@ pub(super) struct Sidecar {
     /// File with the `authorization` for snapshot methods, and for writes on replicas instead of the client's
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     authorization_file: Option<PathBuf>,
+    /// Metadata that identifies a caller, if its key does not look like that of a credential. A request id counts for one caller only
+    #[arg(long, value_name = "KEY", help_heading = "Security")]
+    caller_key: Vec<hyper::header::HeaderName>,
     #[command(flatten)]
     snapshots: SnapshotCommands,
     #[command(flatten)]
@@ -84,6 +87,15 @@ pub(super) struct Sidecar {
     /// How often repositories in use are verified, which pauses their writes. 0s: never
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = humantime::parse_duration, help_heading = "Tuning")]
     verify_every: Duration,
+    /// How long a digest may take when replicas are compared after a write, which pauses the next one. 0s: no such samples
+    #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = short_time, help_heading = "Tuning")]
+    sample_timeout: Duration,
+    /// How long a handler may run after its call has broken off. Its replica is repaired then, or when the service has restarted
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = short_time, help_heading = "Tuning")]
+    handler_timeout: Duration,
+    /// The size of all exports that are kept of outvoted primaries
+    #[arg(long, value_name = "MIB", default_value = "1024", value_parser = mebibytes, help_heading = "Tuning")]
+    outvoted_size: NonZeroU64,
     /// Write log lines as JSON
     #[arg(long)]
     json_log: bool,
@@ -149,6 +161,9 @@ pub(crate) struct SnapshotCommands {
     /// Writes a line for each repository: its bytes, a tab, and its path
     #[arg(long, value_name = "COMMAND", requires = "export", value_parser = command_line)]
     sizes: Option<String>,
+    /// Writes the `quorate-position` that the last write has stored, or nothing
+    #[arg(long, value_name = "COMMAND", requires = "export", value_parser = command_line)]
+    position: Option<String>,
 }
 
 impl SnapshotCommands {
@@ -160,14 +175,13 @@ impl SnapshotCommands {
             ("remove", self.remove),
             ("digest", self.digest),
             ("sizes", self.sizes),
+            ("position", self.position),
         ];
         all.into_iter().filter_map(|(flag, line)| Some(format!("--{flag}={}", line?))).collect()
     }
 
     fn lines(self) -> Option<CommandLines> {
-        let words =
-            |line: Option<String>| line.iter().flat_map(|line| shlex::Shlex::new(line)).map(Into::into).collect();
-        let Self { export, import, remove, digest, sizes } = self;
+        let Self { export, import, remove, digest, sizes, .. } = self;
         export.is_some().then(|| CommandLines {
             export: words(export),
             import: words(import),
@@ -176,6 +190,10 @@ impl SnapshotCommands {
             sizes: words(sizes),
         })
     }
+}
+
+fn words(line: Option<String>) -> Vec<OsString> {
+    line.iter().flat_map(|line| shlex::Shlex::new(line)).map(Into::into).collect()
 }
 
 fn command_line(text: &str) -> Result<String, &'static str> {
@@ -191,6 +209,10 @@ fn method(text: &str) -> Result<String, &'static str> {
 fn time(text: &str) -> Result<Duration, &'static str> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
     humantime::parse_duration(text).ok().filter(|time| allowed.contains(time)).ok_or("it must be 1s to 365d")
+}
+
+fn short_time(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text).ok().filter(|time| *time <= Duration::from_secs(3_600)).ok_or("it must be 0s to 1h")
 }
 
 fn mebibytes(text: &str) -> Result<NonZeroU64, &'static str> {
@@ -229,7 +251,22 @@ impl Sidecar {
         (options.write_bytes_max, options.write_timeout) = (self.write_size.get(), self.write_timeout);
         (options.import_timeout, options.snapshot_bytes_per_second) = (self.import_timeout, self.snapshot_rate);
         options.verify_interval = Some(self.verify_every).filter(|interval| !interval.is_zero());
+        options.caller_keys = self.caller_key.iter().map(ToString::to_string).collect();
+        options.sample_timeout = self.sample_timeout;
+        options.handler_timeout = self.handler_timeout;
+        options.outvoted_bytes_max = self.outvoted_size.get();
+        options.service_life = if self.command.is_empty() { ServiceLife::Independent } else { ServiceLife::Managed };
+        let position = words(self.snapshots.position.clone());
         let Self { listen, service, snapshots, command, json_log, .. } = self;
-        sidecar::run(Plan { settings, listen, service, snapshots: snapshots.lines(), command, json_log, join })
+        sidecar::run(Plan {
+            settings,
+            listen,
+            service,
+            snapshots: snapshots.lines(),
+            position,
+            command,
+            json_log,
+            join,
+        })
     }
 }

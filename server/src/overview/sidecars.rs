@@ -46,7 +46,7 @@ pub(crate) fn sentence(Finding { path, storage, condition, age }: &Finding) -> S
     let age = duration(millis(*age));
     match condition {
         Condition::Blocked(why) => format!("{path} on {storage} serves no call for {age}: {why}"),
-        Condition::Failing(why) if path.is_empty() => format!("{storage} is not reached for {age}: {why}"),
+        Condition::Failing(why) if path.is_empty() => format!("{storage} has a problem for {age}: {why}"),
         Condition::Failing(why) => format!("{path} on {storage} fails for {age}: {why}"),
         Condition::Outvoted { method } => {
             let write = method.as_ref().map(|method| format!(" on {method}. Is that deterministic?"));

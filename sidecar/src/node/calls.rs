@@ -63,6 +63,7 @@ impl Ended {
                 Outcome::Unknown,
                 "the service has crashed during it twice, or no node has kept the request ids since its first attempt",
             ),
+            Error::RequestIdReused => Self::new(Outcome::Unknown, Code::FailedPrecondition, error.to_string()),
             Error::TooLarge(_) => Self::new(Outcome::Invalid, Code::ResourceExhausted, error.to_string()),
             Error::Incomplete(_) => Self::invalid(error.to_string()),
             Error::NoQuorum => unavailable(Outcome::Refused, &error.to_string()),
@@ -142,7 +143,10 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
                 head.method
             )));
         }
-        let id = headers.get(REQUEST_ID_KEY).ok_or_else(|| Ended::invalid("the write has no request id"))?;
+        let id = headers.get(REQUEST_ID_KEY).filter(|id| !id.as_bytes().trim_ascii().is_empty());
+        let id = id.ok_or_else(|| {
+            Ended::invalid(format!("an empty `{REQUEST_ID_KEY}` is not allowed: it must name one write"))
+        })?;
         let id = RequestId(xxh3_128(&[method.as_bytes(), b" ", id.as_bytes()].concat()));
         let crashes = text(headers, CRASHES_KEY).and_then(|crashes| crashes.parse().ok()).unwrap_or(0);
         let age = text(headers, AGE_KEY).map(|age| Duration::from_millis(age.parse().unwrap_or(u64::MAX)));

@@ -17,6 +17,7 @@ use quorate::{
     transport::NodeAddress,
 };
 use std::{
+    collections::BTreeSet,
     fs, io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
@@ -148,6 +149,17 @@ impl Membership {
 }
 
 impl Epochs for Membership {
+    fn repositories(&self) -> BTreeSet<RepositoryId> {
+        let mut all = RecordsQuery::default();
+        all.limit = usize::MAX;
+        self.epochs
+            .latest_records(&all)
+            .iter()
+            .flat_map(|records| &records.epochs)
+            .map(|accepted| accepted.repository)
+            .collect()
+    }
+
     fn store(&self, claim: &Claim, recorded: Option<(Epoch, Generation)>) -> BoxFuture<'static, io::Result<()>> {
         let (cluster, Claim { repository, epoch, primary }) = (self.joined(|of| Ok(of.cluster.clone())), claim.clone());
         let (epochs, health) = (Arc::clone(&self.epochs), Arc::clone(&self.health));

@@ -299,6 +299,17 @@ impl Sidecar {
         self.node.engine.until_overdue().await
     }
 
+    /// With [`ServiceLife::Managed`](crate::ServiceLife::Managed): returns when the service has closed a connection during a write, and
+    /// runs on. Only its end proves that the handler has ended. So stop it, call [`Sidecar::service_has_ended`], and start it again.
+    pub async fn until_restart_is_needed(&self) {
+        _ = self.node.engine.shared.handlers.needs_restart.subscribe().wait_for(|is_needed| *is_needed).await;
+    }
+
+    /// All processes of the service have ended.
+    pub fn service_has_ended(&self) {
+        self.node.engine.shared.handlers.service_ended();
+    }
+
     /// Reports the node as down at once, because its service has ended.
     pub fn fail(&self, why: String) {
         self.node.health.set(Cause::Stop, Some(why));

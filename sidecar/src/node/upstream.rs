@@ -1,6 +1,6 @@
 //! Connections to a service in another process.
 
-use crate::{Body, NotSent};
+use crate::{Body, NotSent, service::handlers::Line};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use quorate::transport::{
@@ -43,6 +43,9 @@ impl Pool {
 
     async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (connection, slot) = self.with_room().map_err(|error| NotSent(error.into()))?;
+        if let Some(line) = request.extensions().get::<Line>() {
+            line.set(&connection);
+        }
         match connection.oneshot(request.map(GrpcBody::new)).await {
             Ok(response) => Ok(response.map(|body| {
                 Body::new(body.map_err(move |status| {

@@ -27,6 +27,9 @@ use tokio::{
 use tokio_util::io::StreamReader;
 use xxhash_rust::xxh3::Xxh3;
 
+/// Far above the length of a position.
+const POSITION_MAX: u64 = 1_024;
+
 /// Each is a program with its arguments, and finds the repository in the environment variable `QUORATE_PATH`. No shell is involved.
 #[derive(Debug, Clone)]
 pub struct CommandLines {
@@ -48,6 +51,7 @@ pub struct CommandLines {
 /// and the next sidecar does not start beside them.
 pub struct Commands {
     lines: CommandLines,
+    position: Vec<OsString>,
     inputs: Arc<Spool>,
 }
 
@@ -66,7 +70,13 @@ impl Commands {
                 locked => locked?,
             }
         }
-        Ok(Self { lines, inputs: Arc::new(Spool::open(directory)?) })
+        Ok(Self { lines, position: Vec::new(), inputs: Arc::new(Spool::open(directory)?) })
+    }
+
+    /// Adds a command that writes the stored `quorate-position` or nothing, and exits with 0.
+    #[must_use]
+    pub fn with_position(self, position: Vec<OsString>) -> Self {
+        Self { position, ..self }
     }
 
     /// Runs a command that changes the repository, once its input is complete.
@@ -145,7 +155,8 @@ fn is_found(program: &OsString) -> bool {
 impl Snapshots for Commands {
     fn check(&self) -> BoxFuture<'static, io::Result<()>> {
         let CommandLines { export, import, remove, digest, sizes } = &self.lines;
-        let mut programs = [export, import, remove, digest, sizes].into_iter().filter_map(|words| words.first());
+        let mut programs =
+            [export, import, remove, digest, sizes, &self.position].into_iter().filter_map(|words| words.first());
         let missing =
             programs.find(|program| !is_found(program)).map(|program| format!("there is no program {program:?}"));
         Box::pin(async { missing.map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::NotFound, why))) })
@@ -171,6 +182,18 @@ impl Snapshots for Commands {
                 hash.update(&chunk);
             }
             Ok(hash.digest128().to_be_bytes().to_vec().into())
+        })
+    }
+
+    fn position(&self, path: &str) -> BoxFuture<'static, io::Result<String>> {
+        if self.position.is_empty() {
+            return Box::pin(async { Err(io::ErrorKind::Unsupported.into()) });
+        }
+        let mut output = StreamReader::new(output(&self.position, path)).take(POSITION_MAX);
+        Box::pin(async move {
+            let mut position = String::new();
+            output.read_to_string(&mut position).await?;
+            Ok(position)
         })
     }
 

@@ -3,8 +3,8 @@
 use super::{
     Data, Snapshots,
     proto::{
-        DigestRequest, ExportRequest, ImportRequest, ListRequest, RemoveRequest, sizes_client::SizesClient,
-        snapshots_client::SnapshotsClient,
+        AppliedRequest, DigestRequest, ExportRequest, ImportRequest, ListRequest, RemoveRequest,
+        positions_client::PositionsClient, sizes_client::SizesClient, snapshots_client::SnapshotsClient,
     },
 };
 use crate::{
@@ -32,7 +32,11 @@ const MESSAGE_MAX: usize = 17 << 20;
 
 /// Calls the service's own methods.
 #[derive(Clone)]
-pub struct Methods(SnapshotsClient<Channel>, SizesClient<Channel>);
+pub struct Methods {
+    snapshots: SnapshotsClient<Channel>,
+    sizes: SizesClient<Channel>,
+    positions: PositionsClient<Channel>,
+}
 
 impl Methods {
     /// Takes what [`Ports::service`](crate::Ports::service) does.
@@ -46,7 +50,11 @@ impl Methods {
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         let channel = service::channel(service::boxed(service));
-        Self(SnapshotsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX), SizesClient::new(channel))
+        Self {
+            snapshots: SnapshotsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
+            sizes: SizesClient::new(channel.clone()),
+            positions: PositionsClient::new(channel),
+        }
     }
 }
 
@@ -73,10 +81,19 @@ fn failed(method: &'static str) -> impl Fn(Status) -> io::Error + Copy {
     }
 }
 
+/// For a call that has arrived completely. If the transport has ended it, its handler may go on.
+fn change_failed(method: &'static str) -> impl Fn(Status) -> io::Error {
+    move |status| {
+        let is_cut_off = std::error::Error::source(&status).is_some();
+        let error = failed(method)(status);
+        if is_cut_off { io::Error::new(io::ErrorKind::ConnectionAborted, error) } else { error }
+    }
+}
+
 impl Snapshots for Methods {
     /// An import without messages changes nothing.
     fn check(&self) -> BoxFuture<'static, io::Result<()>> {
-        let mut client = self.0.clone();
+        let mut client = self.snapshots.clone();
         Box::pin(async move {
             match client.import(Messages(stream::empty().boxed())).await {
                 Err(status) if [Code::Unimplemented, Code::Unauthenticated].contains(&status.code()) => {
@@ -88,13 +105,13 @@ impl Snapshots for Methods {
     }
 
     fn export(&self, path: &str) -> Data {
-        let (mut client, request) = (self.0.clone(), ExportRequest { path: path.to_owned() });
+        let (mut client, request) = (self.snapshots.clone(), ExportRequest { path: path.to_owned() });
         let replies = async move { client.export(request).await.map(tonic::Response::into_inner) };
         replies.try_flatten_stream().map_ok(|reply| reply.data.into()).map_err(failed("Export")).boxed()
     }
 
     fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>> {
-        let (mut client, path, (ended, mut end)) = (self.0.clone(), path.to_owned(), oneshot::channel());
+        let (mut client, path, (ended, mut end)) = (self.snapshots.clone(), path.to_owned(), oneshot::channel());
         let messages = stream::unfold(Some((path, data, ended)), |state| async move {
             let (path, mut data, ended) = state?;
             match data.try_next().await {
@@ -111,29 +128,34 @@ impl Snapshots for Methods {
         });
         let messages = Messages(messages.boxed());
         Box::pin(async move {
-            let imported = client.import(messages).await.map(drop).map_err(failed("Import"));
+            let imported = client.import(messages).await.map(drop);
             match end.try_recv() {
-                Ok(sent) => sent.and(imported),
-                Err(_) => {
-                    imported.and(Err(io::Error::other("the service's Import has responded before the last message")))
-                }
+                Ok(sent) => sent.and(imported.map_err(change_failed("Import"))),
+                Err(_) => imported
+                    .map_err(failed("Import"))
+                    .and(Err(io::Error::other("the service's Import has responded before the last message"))),
             }
         })
     }
 
     fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>> {
-        let (mut client, request) = (self.0.clone(), RemoveRequest { path: path.to_owned() });
-        Box::pin(async move { client.remove(request).await.map(drop).map_err(failed("Remove")) })
+        let (mut client, request) = (self.snapshots.clone(), RemoveRequest { path: path.to_owned() });
+        Box::pin(async move { client.remove(request).await.map(drop).map_err(change_failed("Remove")) })
+    }
+
+    fn position(&self, path: &str) -> BoxFuture<'static, io::Result<String>> {
+        let (mut client, request) = (self.positions.clone(), AppliedRequest { path: path.to_owned() });
+        Box::pin(async move { Ok(client.applied(request).await.map_err(failed("Applied"))?.into_inner().position) })
     }
 
     fn sizes(&self) -> BoxStream<'static, io::Result<(String, u64)>> {
-        let mut client = self.1.clone();
+        let mut client = self.sizes.clone();
         let replies = async move { client.list(ListRequest {}).await.map(tonic::Response::into_inner) };
         replies.try_flatten_stream().map_ok(|size| (size.path, size.bytes)).map_err(failed("List")).boxed()
     }
 
     fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>> {
-        let (mut client, request) = (self.0.clone(), DigestRequest { path: path.to_owned() });
+        let (mut client, request) = (self.snapshots.clone(), DigestRequest { path: path.to_owned() });
         Box::pin(async move { Ok(client.digest(request).await.map_err(failed("Digest"))?.into_inner().digest.into()) })
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 mod commands;
 mod methods;
+pub(crate) mod outvoted;
 mod transfer;
 
 /// The code for `proto/quorate/snapshot/v1/snapshot.proto`.
@@ -13,7 +14,7 @@ pub mod proto {
 
 pub use commands::{CommandLines, Commands};
 pub use methods::Methods;
-pub(crate) use transfer::{Fetched, TRANSFERS_MAX, fetch, import, serve};
+pub(crate) use transfer::{Fetched, Replaced, TRANSFERS_MAX, fetch, import, serve};
 
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
@@ -30,13 +31,18 @@ pub trait Snapshots: Send + Sync + 'static {
     }
     /// The state must be fixed when the first chunk is returned: writes go on from then.
     fn export(&self, path: &str) -> Data;
-    /// Replaces the repository's data in one step, and only if `data` is complete. Must not return while the service may still do that.
+    /// Replaces the repository's data in one step, and only if `data` is complete. Must not return while the service may still do that,
+    /// unless with [`io::ErrorKind::ConnectionAborted`].
     fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>>;
     /// Deletes the repository, if it exists. Must not return while the service may still do that.
     fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>>;
     /// Equal on two replicas exactly if their data is. Fails with [`io::ErrorKind::Unsupported`] if the service has none, and
     /// with [`io::ErrorKind::NotConnected`] if it cannot be reached.
     fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>>;
+    /// The `quorate-position` that the last write has stored, or nothing. Fails as [`Snapshots::digest`] does. Default: unsupported.
+    fn position(&self, _path: &str) -> BoxFuture<'static, io::Result<String>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
     /// The path of each repository, with its size in bytes. Default: fails with [`io::ErrorKind::Unsupported`].
     fn sizes(&self) -> BoxStream<'static, io::Result<(String, u64)>> {
         Box::pin(futures_util::stream::iter([Err(io::ErrorKind::Unsupported.into())]))

@@ -23,6 +23,7 @@ mod expiry;
 mod fjall_files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+mod head;
 mod paths;
 mod records;
 mod recovery;
@@ -38,17 +39,17 @@ mod tests;
 pub(crate) use batches::Batches;
 pub(crate) use damage::{classify, damaged, is_damage};
 pub(crate) use expiry::{Sweeper, Trim};
+pub(crate) use head::Head;
 
 use crate::{
     payload::{Payload, Spool},
-    protocol::{Durable, Entry, History, Position, RequestId, Stored},
-    service::VERIFY,
+    protocol::{Durable, Entry, Position, Purpose, RequestId, Stored},
+    service,
 };
 use damage::Quarantine;
 use quorate::rules::time::Timestamp;
 use records::{Batch, decode_value};
 use recovery::{Directory, OpenLog};
-use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
     ops::Range,
@@ -69,33 +70,8 @@ const PATH_MAX: usize = 8_192;
 /// What an entry costs on disk beside its request and response, roughly.
 const ENTRY_OVERHEAD: u64 = 512;
 
-/// Maximum number of earlier logs that a removal deletes. Older ones only expire.
-const REPLACED_MAX: usize = 64;
-
-/// Which log a repository has, and its positions.
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Head {
-    pub(crate) log: u64,
-    history: Option<History>,
-    has_intent: bool,
-    /// The size of all entries that it has ever had.
-    bytes: u64,
-    /// The time of its first entry, or of its last verification.
-    pub(crate) verified: Option<Duration>,
-    /// Its earlier logs, of which records may be left.
-    #[serde(default)]
-    replaced: Vec<u64>,
-}
-
-impl Head {
-    pub(crate) fn has_intent(&self) -> bool {
-        self.has_intent
-    }
-
-    pub(crate) fn index(&self) -> u64 {
-        self.history.as_ref().map_or(0, |history| history.head().index)
-    }
-}
+/// Maximum number of entries that are searched for the cause of a difference.
+const SEARCHED_MAX: usize = 1_000;
 
 /// An entry with the time at which it was logged, and the size of all entries before it.
 type StoredEntry = (u64, u64, Entry<Payload>);
@@ -213,7 +189,6 @@ impl Store {
     }
 
     /// Whether a log of this directory was ever set aside or missing. A repository without records may then have had some. Does not block.
-    #[cfg_attr(not(test), expect(dead_code))]
     pub(crate) fn has_lost_log(&self) -> bool {
         self.has_lost_log.load(Ordering::SeqCst)
     }
@@ -224,7 +199,6 @@ impl Store {
     }
 
     /// The paths of all repositories with a [`Durable`], removed ones included. The iterator is a [`Lease`].
-    #[cfg_attr(not(test), expect(dead_code))]
     pub(crate) fn paths(&self) -> io::Result<impl Iterator<Item = io::Result<String>> + Send + use<>> {
         let records = self.records()?;
         Ok(records
@@ -287,9 +261,11 @@ impl Store {
     }
 
     /// The journal keeps its order, so the log is on disk if this record is.
-    pub(crate) fn persist(&self, path: &str, durable: &Durable) -> io::Result<()> {
+    pub(crate) fn persist(&self, path: &str, head: &Head, durable: &Durable) -> io::Result<()> {
         let records = self.records()?;
-        records.put(key(b'd', &[path.as_bytes()]), &(durable, &records.run.continuity))?;
+        let mut batch = Batch::default();
+        batch.insert(key(b'd', &[path.as_bytes()]), &(durable, &records.run.continuity))?;
+        self.commit(batch, path, head)?;
         records.sync()
     }
 
@@ -317,22 +293,14 @@ impl Store {
         }
         batch.insert(age_key(b'a', millis(now), &key), &(path, size))?;
         batch.insert(key, &(millis(now), head.bytes, &entry))?;
-        head.bytes += size;
-        if head.verified.is_none() || entry.write.as_ref().is_some_and(|write| write.request.method == VERIFY) {
-            head.verified = Some(now.0);
-        }
-        head.history.iter_mut().for_each(|history| history.push(entry.position));
-        head.has_intent = false;
+        head.push(now, &entry);
         self.records()?.bytes.fetch_add(size, Ordering::Relaxed);
         self.commit(batch, path, head)
     }
 
     /// Begins the log with this number, whose request table may be filled already.
     pub(crate) fn reset(&self, path: &str, head: &mut Head, log: u64, start: Option<Position>) -> io::Result<()> {
-        let mut replaced = std::mem::take(&mut head.replaced);
-        replaced.extend(head.history.is_some().then_some(head.log));
-        replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
-        *head = Head { log, history: start.map(History::new), replaced, ..Head::default() };
+        head.reset(log, start);
         self.commit(Batch::default(), path, head)?;
         self.records()?.sync()
     }
@@ -362,6 +330,21 @@ impl Store {
             Err(error) if is_damage(&error) => Ok(None),
             found => found,
         }
+    }
+
+    /// The methods of the writes between the last comparison of digests and this index, the latest first.
+    pub(crate) fn methods_before(&self, log: u64, index: u64) -> io::Result<Vec<String>> {
+        let mut methods = Vec::new();
+        for index in (0..index).rev().take(SEARCHED_MAX) {
+            let Some((.., entry)) = self.entry_if_readable(&entry_key(log, index))? else { break };
+            let Some(write) = entry.write.filter(|write| write.digest.is_some()) else { continue };
+            if service::purpose(&write.request) != Purpose::Write {
+                break;
+            } else if !methods.contains(&write.request.method) {
+                methods.push(write.request.method);
+            }
+        }
+        Ok(methods)
     }
 
     /// The size of the entries after this index, as far as the log has them.

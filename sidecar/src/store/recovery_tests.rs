@@ -67,7 +67,9 @@ async fn a_volume_that_has_lost_an_intent_is_doubted_until_the_repository_is_sto
     for _restart in 0..2 {
         assert_eq!(reopened(directory.path()), (1, true, false));
     }
-    Store::open(directory.path(), None).unwrap().persist("a", &Durable::default()).unwrap();
+    let store = Store::open(directory.path(), None).unwrap();
+    store.persist("a", &store.head("a").unwrap(), &Durable::default()).unwrap();
+    drop(store);
     assert_eq!(reopened(directory.path()), (1, false, false));
 }
 
@@ -111,7 +113,7 @@ async fn a_volume_that_has_ignored_an_fsync_is_damaged() {
     let (store, _) = with_log(directory.path(), &[10]).await;
     let earlier = volume(&store);
     let witness = witness_of(&store);
-    store.persist("a", &Durable::default()).unwrap();
+    store.persist("a", &store.head("a").unwrap(), &Durable::default()).unwrap();
     crash(store, &earlier);
     assert_eq!(reopened(directory.path()), (0, false, true));
     fs::remove_file(witness).unwrap();

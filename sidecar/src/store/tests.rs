@@ -19,7 +19,7 @@ pub(super) fn second(number: u64) -> Timestamp {
 pub(super) async fn with_log(directory: &Path, sizes: &[usize]) -> (Store, Head) {
     let (store, mut head) = (Store::open(directory, None).unwrap(), Head::default());
     store.reset("a", &mut head, 1, Some(at(0))).unwrap();
-    store.persist("a", &Durable { is_unsynced: true, ..Durable::default() }).unwrap();
+    store.persist("a", &head, &Durable { is_unsynced: true, ..Durable::default() }).unwrap();
     for (index, size) in (1..).zip(sizes) {
         let body = crate::Body::new(Full::new(vec![1; *size].into()).map_err(Into::into));
         let (request, _) = store.spool.receive(&http::HeaderMap::new(), body, u64::MAX).await.unwrap();

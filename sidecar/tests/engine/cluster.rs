@@ -48,10 +48,14 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// Keeps a list of lines for each repository.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Service(Arc<ServiceState>);
 
+#[derive(Default)]
 pub struct ServiceState {
+    pub habits: Mutex<Habits>,
+    pub digests: Mutex<u32>,
+    positions: Mutex<HashMap<String, String>>,
     pub lists: Mutex<HashMap<String, Vec<String>>>,
     pub last_write: Mutex<HeaderMap>,
     pub imports: Mutex<u32>,
@@ -62,6 +66,21 @@ pub struct ServiceState {
     pub exports: Mutex<u32>,
     /// The bytes of each export, after which it fails.
     pub export_breaks_after: Mutex<Option<usize>>,
+}
+
+/// What a service offers, and how it misbehaves.
+#[derive(Clone, Copy, Default)]
+pub struct Habits {
+    pub lacks_digest: bool,
+    pub has_constant_digest: bool,
+    pub digest_takes: Duration,
+    pub tells_position: bool,
+    pub forgets_position: bool,
+    pub ignores_imports: bool,
+    /// The code of each write, before it has changed the data.
+    pub fails_before: Option<u32>,
+    /// The same afterwards.
+    pub fails_after: Option<u32>,
 }
 
 impl std::ops::Deref for Service {
@@ -79,18 +98,13 @@ fn response(data: impl futures_util::Stream<Item = Bytes> + Send + 'static, stat
 }
 
 impl Service {
-    fn new() -> Self {
-        let (lists, last_write, imports, holds_responses, holds_exports, exports, export_breaks_after) =
-            Default::default();
-        Self(Arc::new(ServiceState {
-            lists,
-            last_write,
-            imports,
-            holds_responses,
-            holds_exports,
-            exports,
-            export_breaks_after,
-        }))
+    fn habits(&self) -> Habits {
+        *self.habits.lock().unwrap()
+    }
+
+    pub fn methods(&self) -> Methods {
+        let routes = tonic::service::Routes::new(SnapshotsServer::new(self.clone()));
+        Methods::new(routes.add_service(positions_server::PositionsServer::new(self.clone())))
     }
 
     pub fn list(&self, path: &str) -> Vec<String> {
@@ -100,7 +114,8 @@ impl Service {
     /// `Append` adds the first bytes and the length of its request, and responds with the length of the list. `Push` responds with nothing.
     pub async fn call(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (head, mut body) = request.into_parts();
-        let path = head.headers["quorate-path"].to_str()?;
+        let Some(path) = head.headers.get("quorate-path") else { return Ok(response(stream::empty(), 12)) };
+        let path = path.to_str()?;
         let one = |text: String| stream::iter([Bytes::from(text)]);
         match head.uri.path() {
             "/t.List/Get" => return Ok(response(one(self.list(path).join(",")), 0)),
@@ -115,11 +130,25 @@ impl Service {
             first.extend(data.iter().take(8 - first.len()));
             length += data.len();
         }
-        let line = String::from_utf8(first)? + &if length > 8 { format!("/{length}") } else { String::new() };
+        let habits = self.habits();
+        if let Some(code) = habits.fails_before {
+            return Ok(response(stream::empty(), code));
+        }
+        let mut line = String::from_utf8(first)? + &if length > 8 { format!("/{length}") } else { String::new() };
+        if head.uri.path() == "/t.List/Stamp" {
+            line += &format!("{:p}", Arc::as_ptr(&self.0));
+        }
+        if habits.tells_position && !habits.forgets_position {
+            let position = head.headers["quorate-position"].to_str()?.to_owned();
+            assert!(self.positions.lock().unwrap().insert(path.to_owned(), position.clone()) < Some(position));
+        }
         self.lists.lock().unwrap().entry(path.to_owned()).or_default().push(line);
         let count = self.lists.lock().unwrap()[path].len();
         *self.last_write.lock().unwrap() = head.headers.clone();
         self.holds_responses.subscribe().wait_for(|holds| !holds).await?;
+        if let Some(code) = habits.fails_after {
+            return Ok(response(stream::empty(), code));
+        }
         match head.uri.path() {
             "/t.List/Crash" => Err("the connection was reset".into()),
             "/t.List/Push" => Ok(response(stream::empty(), 0)),
@@ -150,7 +179,8 @@ impl Snapshots for Service {
         *self.imports.lock().unwrap() += 1;
         let messages: Vec<ImportRequest> = request.into_inner().try_collect().await?;
         // As a careless service does, it responds with success also if the data is incomplete.
-        if let Some(last) = messages.last().filter(|last| last.is_last) {
+        if let Some(last) = messages.last().filter(|last| last.is_last && !self.habits().ignores_imports) {
+            self.positions.lock().unwrap().remove(&last.path);
             let data = String::from_utf8(messages.iter().flat_map(|message| message.data.clone()).collect()).unwrap();
             self.lists.lock().unwrap().insert(last.path.clone(), data.lines().map(str::to_owned).collect());
         }
@@ -163,11 +193,24 @@ impl Snapshots for Service {
     }
 
     async fn digest(&self, request: tonic::Request<DigestRequest>) -> Replied<DigestReply> {
+        let habits = self.habits();
+        *self.digests.lock().unwrap() += 1;
+        tokio::time::sleep(habits.digest_takes).await;
         match request.get_ref().path.as_str() {
+            _ if habits.lacks_digest => Err(Status::unimplemented("")),
+            _ if habits.has_constant_digest => Ok(DigestReply::default().into()),
             "without digest" => Err(Status::unimplemented("")),
             "without service" => Err(Status::unavailable("")),
             path => Ok(DigestReply { digest: self.list(path).join(",").into() }.into()),
         }
+    }
+}
+
+#[tonic::async_trait]
+impl positions_server::Positions for Service {
+    async fn applied(&self, request: tonic::Request<AppliedRequest>) -> Replied<AppliedReply> {
+        let position = self.positions.lock().unwrap().get(&request.get_ref().path).cloned().unwrap_or_default();
+        self.habits().tells_position.then(|| AppliedReply { position }.into()).ok_or(Status::unimplemented(""))
     }
 }
 
@@ -191,7 +234,7 @@ pub struct Cluster {
     pub nodes: [Node; 3],
     pub rows: Mutex<HashMap<String, Row>>,
     pub is_database_down: Mutex<bool>,
-    options: Options,
+    pub options: Mutex<Options>,
 }
 
 struct Pipes(Weak<Cluster>);
@@ -245,11 +288,16 @@ impl Cluster {
     pub async fn start(change: impl FnOnce(&mut Options)) -> Arc<Cluster> {
         let node = |name: &str| {
             let (directory, (unread, engine)) = (tempfile::tempdir().unwrap(), Default::default());
-            Node { name: name.parse().unwrap(), service: Service::new(), directory, unread, engine }
+            Node { name: name.parse().unwrap(), service: Service::default(), directory, unread, engine }
         };
         let (rows, is_database_down, mut options) = Default::default();
         change(&mut options);
-        let cluster = Arc::new(Cluster { nodes: ["g0", "g1", "g2"].map(node), rows, is_database_down, options });
+        let cluster = Arc::new(Cluster {
+            nodes: ["g0", "g1", "g2"].map(node),
+            rows,
+            is_database_down,
+            options: Mutex::new(options),
+        });
         for node in 0..3 {
             cluster.restart(node).await;
         }
@@ -259,11 +307,8 @@ impl Cluster {
     pub fn open(self: &Arc<Self>, node: usize) -> io::Result<Engine> {
         let (Node { name, service, directory, .. }, cluster) = (&self.nodes[node], Arc::downgrade(self));
         let (supervisors, mut requests) = mpsc::channel::<(Arc<str>, _)>(4_096);
-        let (snapshots, network, service) = (
-            Arc::new(Methods::new(SnapshotsServer::new(service.clone()))),
-            Arc::new(Pipes(cluster.clone())),
-            service.clone(),
-        );
+        let (snapshots, network, service) =
+            (Arc::new(service.methods()), Arc::new(Pipes(cluster.clone())), service.clone());
         tokio::spawn(async move {
             while let Some(((path, request), cluster)) = requests.recv().await.zip(cluster.upgrade()) {
                 cluster.supervise(&path, request);
@@ -273,7 +318,7 @@ impl Cluster {
         Engine::open(
             name.clone(),
             directory.path(),
-            self.options.clone(),
+            self.options.lock().unwrap().clone(),
             Ports { service, snapshots, network, epochs: Arc::new(NoEpochs), supervisors },
         )
     }

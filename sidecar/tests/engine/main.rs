@@ -1,5 +1,6 @@
 //! The engine with real disks, tasks and streams. `tests/schedules` tests the protocol's decisions.
 
+mod assumptions;
 mod backups;
 mod cluster;
 mod commands;
@@ -64,7 +65,10 @@ async fn replicas_get_a_write_with_the_same_metadata_time_and_seed_and_without_i
     );
     let mut keys: Vec<_> = seen[0].keys().map(|key| key.as_str()).collect();
     keys.sort_unstable();
-    assert_eq!(keys, ["authorization", "quorate-path", "quorate-seed", "quorate-time", "traceparent"]);
+    assert_eq!(
+        keys,
+        ["authorization", "quorate-path", "quorate-position", "quorate-seed", "quorate-time", "traceparent"]
+    );
     assert!(seen.iter().all(|headers| *headers == seen[0]));
 }
 
@@ -106,6 +110,7 @@ async fn a_retry_at_the_next_primary_gets_the_first_response_and_copies_nothing(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_that_died_during_a_write_imports_and_the_retry_is_applied_once() {
     let cluster = cluster().await;
+    cluster.nodes[0].service.habits.lock().unwrap().lacks_digest = true;
     cluster.nodes[0].service.holds_responses.send_replace(true);
     tokio::select! {
         ended = cluster.attempt(1, None, request("Append", "a", text("once"))) => panic!("{ended:?}"),

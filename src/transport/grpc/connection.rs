@@ -103,6 +103,16 @@ impl Connection {
         self.shared.advertised.max_streams()
     }
 
+    /// How many connections to a single address have ended or got GOAWAY.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn closings(&self) -> u64 {
+        match &self.route {
+            Route::One(single) => single.connector().open().closings(),
+            Route::Many(_) => 0,
+        }
+    }
+
     pub(super) fn advertised(&self) -> Arc<Advertised> {
         Arc::clone(&self.shared.advertised)
     }

@@ -25,6 +25,8 @@ pub(super) struct OpenConnections(Arc<State>);
 #[derive(Default)]
 struct State {
     connections: AtomicUsize,
+    /// Number of connections that have ended or got GOAWAY.
+    closings: AtomicUsize,
     /// Number of times that new calls were moved to another connection.
     retired: watch::Sender<u64>,
 }
@@ -32,6 +34,10 @@ struct State {
 impl OpenConnections {
     pub(super) fn any(&self) -> bool {
         self.0.connections.load(Ordering::Acquire) > 0
+    }
+
+    pub(super) fn closings(&self) -> u64 {
+        self.0.closings.load(Ordering::Acquire) as u64
     }
 
     /// Moves new calls to another connection. Calls in progress stay.
@@ -78,6 +84,7 @@ impl CountedConnection {
     fn stop_counting(&mut self) -> Option<OpenConnections> {
         let open = self.counted.take()?;
         open.0.connections.fetch_sub(1, Ordering::AcqRel);
+        open.0.closings.fetch_add(1, Ordering::AcqRel);
         Some(open)
     }
 

@@ -1,5 +1,7 @@
 //! The task of one repository: feeds events to its [`Replica`], and carries out the effects. It decides nothing.
 
+mod checks;
+
 use crate::{
     engine::{Error, Shared},
     findings::Kind,
@@ -7,9 +9,12 @@ use crate::{
     log::Log,
     mailbox::{Event, Mailbox, Notice, random},
     payload::Payload,
-    protocol::{Call, CallId, Durable, Effect, Input, Lag, Message, Replica, Request, RequestKind, Route, Suspended},
-    service::{self, succeeds},
-    snapshot::{self, Fetched},
+    protocol::{
+        self, Action, Call, CallId, Context, Doubt, Durable, Effect, Extent, Input, Lag, Message, Replica, Request,
+        RequestKind, Route, Standing, Suspended,
+    },
+    service::{self, execution::Job, sampling::SLOW_FACTOR, succeeds},
+    snapshot::{self, Fetched, Replaced, outvoted},
     store::{self, Trim},
     wire::MessageHead,
 };
@@ -45,6 +50,9 @@ struct Driver {
     durable: Durable,
     /// Whether operators were told that it serves no call.
     is_blocked: bool,
+    is_in_doubt: bool,
+    /// That of the last write.
+    route: Option<Route>,
     /// They wait until the replica is at rest.
     resting: Vec<oneshot::Sender<()>>,
     callers: HashMap<CallId, mpsc::UnboundedSender<Result<Notice, Error>>>,
@@ -52,7 +60,7 @@ struct Driver {
     /// With whether they are throttled.
     own_links: HashMap<(Storage, bool), Link>,
     /// What the service is doing.
-    work: JoinSet<Input<Payload>>,
+    work: JoinSet<protocol::Event<Payload>>,
     fetches: JoinSet<()>,
 }
 
@@ -63,20 +71,21 @@ pub(crate) async fn run(
     mailbox: Mailbox,
     mut events: mpsc::UnboundedReceiver<Event>,
 ) {
-    let (durable, is_blocked, resting, callers, snapshots, own_links, work, fetches) = Default::default();
     let mut driver = Driver {
         log: Log::new(Arc::clone(&shared), Arc::clone(&path)),
         shared,
         path,
         mailbox,
-        durable,
-        is_blocked,
-        resting,
-        callers,
-        snapshots,
-        own_links,
-        work,
-        fetches,
+        durable: Durable::default(),
+        is_blocked: false,
+        is_in_doubt: false,
+        route: None,
+        resting: Vec::new(),
+        callers: HashMap::new(),
+        snapshots: HashMap::new(),
+        own_links: HashMap::new(),
+        work: JoinSet::new(),
+        fetches: JoinSet::new(),
     };
     let served = AssertUnwindSafe(driver.serve(suspended, &mut events)).catch_unwind().await;
     let Err(error) = served.unwrap_or_else(|_| Err(io::Error::other("its task has panicked"))) else { return };
@@ -109,7 +118,13 @@ impl Driver {
     ) -> io::Result<()> {
         let stored = self.log.load().await?;
         self.durable = stored.durable.clone();
-        let mut replica = Replica::open(self.shared.name.clone(), stored, random(), suspended);
+        let context = Context {
+            extent: self.log.head.extent,
+            confirmed: self.log.head.confirmed,
+            has_lost_log: self.shared.store.has_lost_log(),
+            purpose: service::purpose,
+        };
+        let mut replica = Replica::new(self.shared.name.clone(), stored, context, random(), suspended);
         let (mut wake, mut reported): (Option<Timestamp>, _) = (None, self.shared.now());
         loop {
             if replica.is_at_rest() {
@@ -118,13 +133,13 @@ impl Driver {
             let next = async {
                 tokio::select! {
                     biased;
-                    Some(done) = self.work.join_next() => done.map(|input| Some(Event::Input(input))),
+                    Some(done) = self.work.join_next() => done.map(|done| Some(Event::Done(done))),
                     event = events.recv() => Ok(event),
                 }
             };
             let input = match timeout(wake.map_or(LINGER, |wake| wake.since(self.shared.now())), next).await {
                 Ok(event) => event?.and_then(|event| self.accept(event)),
-                Err(_) if wake.is_some() => Some((Input::Timer, None)),
+                Err(_) if wake.is_some() => Some((Input::Timer.into(), None)),
                 Err(_) => {
                     self.report(replica.lags()).await?;
                     // The table and this task have one sender each.
@@ -140,12 +155,19 @@ impl Driver {
             let Some((input, told)) = input else { continue };
             let mut next = Some(input);
             while let Some(input) = next.take() {
-                let output = replica.handle(self.shared.now(), input);
+                let output = replica.step(self.shared.now(), input);
                 wake = output.wake;
-                for effect in output.effects {
-                    next = self.carry_out(effect).await?.or(next);
+                for action in output.actions {
+                    match action {
+                        Action::Effect(effect) => {
+                            next = self.carry_out(effect, &replica).await?.map(Into::into).or(next)
+                        }
+                        Action::SetExtent(extent) => self.log.head.extent = extent,
+                        Action::Inspect => self.inspect(),
+                    }
                 }
             }
+            self.report_doubt(replica.state());
             self.log.end_step().await?;
             told.into_iter().for_each(|told| _ = told.send(()));
             if self.shared.now().since(reported) >= REPORT_INTERVAL {
@@ -172,16 +194,6 @@ impl Driver {
         Ok(())
     }
 
-    fn verify_if_due(&mut self, route: &Route) {
-        let (now, interval) = (self.shared.now(), self.shared.options.verify_interval);
-        if self.log.head.verified.zip(interval).is_some_and(|(last, interval)| now.since(Timestamp(last)) >= interval) {
-            self.log.head.verified = Some(now.0);
-            let (shared, path, route) = (Arc::clone(&self.shared), Arc::clone(&self.path), route.clone());
-            // Replicas that differ report that themselves.
-            self.shared.spawn(async move { _ = shared.verify(&path, route).await });
-        }
-    }
-
     /// The node's epoch log gets its part first, because only a change leads here.
     async fn persist(&mut self, durable: Durable) -> io::Result<()> {
         let is_new = (&durable.fence, durable.recorded) != (&self.durable.fence, self.durable.recorded);
@@ -192,17 +204,27 @@ impl Driver {
             self.shared.findings.clear(&self.path, &self.shared.name, Kind::Blocked);
         }
         self.durable = durable.clone();
-        self.log.alone(move |store, path, _| store.persist(path, &durable)).await
+        self.log.alone(move |store, path, head| store.persist(path, head, &durable)).await
     }
 
     /// The input for an event, with who waits for it.
-    fn accept(&mut self, event: Event) -> Option<(Input<Payload>, Option<oneshot::Sender<()>>)> {
+    fn accept(&mut self, event: Event) -> Option<(protocol::Event<Payload>, Option<oneshot::Sender<()>>)> {
         let input = match event {
             Event::Input(Input::Ended(call)) => self.callers.remove(&call).map(|_| Input::Ended(call))?,
-            Event::Input(input) | Event::Message { input, .. } => input,
+            Event::Input(input) => input,
+            Event::Done(event) | Event::Message { message: event, .. } => return Some((event, None)),
+            Event::SlowDigest(took) => {
+                self.log.head.unsampled_until = Some(self.shared.now().0 + took * SLOW_FACTOR);
+                return None;
+            }
             Event::Call(id, call, caller) => {
                 if let Call::Write(route, _) | Call::Read(route) = &call {
                     self.verify_if_due(route);
+                }
+                if let Call::Write(route, _) = &call
+                    && self.route.as_ref() != Some(route)
+                {
+                    self.route = Some(route.clone());
                 }
                 self.callers.insert(id, caller);
                 Input::Call(id, call)
@@ -218,13 +240,13 @@ impl Driver {
                 (log == self.log.head.log).then_some(Input::Trim { expired, excess })?
             }
             Event::LogDamaged => return None,
-            Event::Awaited(input, told) => return Some((input, Some(told))),
+            Event::Awaited(input, told) => return Some((input.into(), Some(told))),
             Event::Rest(resting) => {
                 self.resting.push(resting);
                 Input::Timer
             }
         };
-        Some((input, None))
+        Some((input.into(), None))
     }
 
     fn tell(&mut self, call: CallId, notice: Notice) {
@@ -240,7 +262,11 @@ impl Driver {
     }
 
     /// Returns the effect's result if that is known at once.
-    async fn carry_out(&mut self, effect: Effect<Payload>) -> io::Result<Option<Input<Payload>>> {
+    async fn carry_out(
+        &mut self,
+        effect: Effect<Payload>,
+        replica: &Replica<Payload>,
+    ) -> io::Result<Option<Input<Payload>>> {
         let (shared, path) = (Arc::clone(&self.shared), Arc::clone(&self.path));
         if matches!(effect, Effect::Release(_) | Effect::Respond(..)) && std::mem::take(&mut self.is_blocked) {
             shared.findings.clear(&path, &shared.name, Kind::Blocked);
@@ -249,7 +275,12 @@ impl Driver {
             Effect::Persist(durable) => self.persist(durable).await?,
             Effect::LogIntent => self.log.set_intent(true).await?,
             Effect::DropIntent => self.log.set_intent(false).await?,
-            Effect::LogEntry(entry) => self.log.append(entry).await?,
+            Effect::LogEntry(entry) => {
+                self.sample_if_due(&entry);
+                // The standing is that after all entries of this step.
+                self.log.head.confirmed = replica.standing().confirmed.min(Some(entry.position));
+                self.log.append(entry).await?;
+            }
             Effect::ResetLog { start, snapshot } => {
                 // A snapshot's ticket is random, and has served as the number of the log while its rows were stored.
                 let log = snapshot.unwrap_or_else(random);
@@ -257,9 +288,16 @@ impl Driver {
             }
             Effect::TrimLog(start) => self.log.alone(move |store, path, head| store.trim(path, head, start)).await?,
             Effect::FindRequest(id) => return Ok(Some(Input::Found(self.log.find(id).await?))),
-            Effect::Execute { request, is_replay } => {
-                self.work
-                    .spawn(async move { Input::Executed(service::execute(&shared, &path, &request, is_replay).await) });
+            Effect::Execute { request, .. } => {
+                let execution =
+                    replica.execution().ok_or_else(|| io::Error::other("the protocol executes no entry"))?;
+                if request.method == service::VERIFY {
+                    // A crash during a digest leaves no doubt.
+                    self.log.set_intent(false).await?;
+                }
+                let last_write = self.log.head.last_write;
+                let job = Job { shared, path, request, execution, last_write, has_former_peer: self.has_former_peer() };
+                self.work.spawn(job.run());
             }
             Effect::Read(call) | Effect::Release(call) => self.tell(call, Notice::Proceed),
             Effect::Respond(call, response) => self.finish(call, Ok(Notice::Response(response))),
@@ -267,7 +305,7 @@ impl Driver {
             Effect::Refuse(call, why) => self.finish(call, Err(Error::Refused(why))),
             Effect::Export(call, header) => {
                 let (pause, ended) = oneshot::channel();
-                self.work.spawn(ended.map(move |_| Input::ExportFixed(call)));
+                self.work.spawn(ended.map(move |_| Input::ExportFixed(call).into()));
                 self.finish(
                     call,
                     Ok(Notice::Export { header, responses: shared.store.responses(self.log.head.log)?, pause }),
@@ -291,31 +329,28 @@ impl Driver {
                 let Some(Snapshot::Arrived(stream)) = self.snapshots.remove(&ticket) else {
                     return Ok(Some(Input::Imported(false)));
                 };
-                self.work.spawn(async move {
-                    let import = snapshot::import(&shared, &path, ticket, stream);
-                    Input::Imported(succeeds(&shared, &path, "import", import).await)
-                });
+                let head = &self.log.head;
+                let replaced = match self.durable.doubt {
+                    Some(Doubt::Outvoted) if !head.has_lost_settlement => Replaced::Outvoted(head.log),
+                    Some(Doubt::Uncertain) if head.extent < Some(Extent::Data) => Replaced::Uncertain,
+                    _ => Replaced::Other,
+                };
+                self.work.spawn(async move { snapshot::import(&shared, &path, ticket, stream, replaced).await });
             }
             Effect::Remove => {
                 self.log.alone(|store, path, head| store.purge(path, head)).await?;
                 self.work.spawn(async move {
-                    Input::Removed(succeeds(&shared, &path, "removal", shared.snapshots.remove(&path)).await)
+                    let removal = async {
+                        outvoted::erase(&shared, &path).await?;
+                        shared.snapshots.remove(&path).await
+                    };
+                    Input::Removed(succeeds(&shared, &path, "removal", removal).await).into()
                 });
             }
-            Effect::Diverged(Payload { method, .. }) => {
-                tracing::error!(path = &*path, method, "this replica's result differs from the primary's");
-                let method = Some(method).filter(|method| method != service::VERIFY);
-                shared.findings.set(&path, &shared.name, Condition::Diverged { method });
-            }
-            Effect::Outvoted(index) => {
-                let entry = self.log.entries(index..index + 1).await;
-                let method = entry.ok().flatten().and_then(|mut entry| Some(entry.pop()?.write?.request.method));
-                tracing::error!(path = &*path, method, "the replicas agree on another result than this primary's");
-                let method = method.filter(|method| method != service::VERIFY);
-                shared.findings.set(&path, &shared.name, Condition::Outvoted { method });
-            }
-            Effect::Send(to, message) => self.send(to, message, false).await?,
-            Effect::Replay(to, message) => self.send(to, message, true).await?,
+            Effect::Diverged(request) => self.report_divergence(&request).await,
+            Effect::Outvoted(index) => self.report_outvoted(index).await,
+            Effect::Send(to, message) => self.send(to, message, replica.standing(), false).await?,
+            Effect::Replay(to, message) => self.send(to, message, replica.standing(), true).await?,
             Effect::Ask(request) => self.ask(request),
         }
         Ok(None)
@@ -336,7 +371,13 @@ impl Driver {
         _ = self.shared.supervisors.try_send((Arc::clone(&self.path), request));
     }
 
-    async fn send(&mut self, to: Storage, message: Message<Range<u64>>, is_throttled: bool) -> io::Result<()> {
+    async fn send(
+        &mut self,
+        to: Storage,
+        message: Message<Range<u64>>,
+        standing: Standing,
+        is_throttled: bool,
+    ) -> io::Result<()> {
         let mut indexes = 0..0;
         let message = message.map(|of_message| indexes = of_message);
         let Some(entries) = self.log.entries(indexes).await? else { return Ok(()) };
@@ -350,7 +391,11 @@ impl Driver {
         }
         // Later messages take the same way, or they would overtake the large one.
         let link = self.own_links.get(&way).cloned().unwrap_or_else(|| self.shared.link(way.0, is_throttled));
-        let head = MessageHead { path: Arc::clone(&self.path), message: message.map(|()| entries.len() as u64) };
+        let head = MessageHead {
+            path: Arc::clone(&self.path),
+            message: message.map(|()| entries.len() as u64),
+            standing: Some(standing),
+        };
         link.send(Outgoing { head, entries, log: self.log.head.log, is_throttled });
         Ok(())
     }

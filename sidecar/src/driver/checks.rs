@@ -1,0 +1,129 @@
+//! The driver's part in checking the service: it starts comparisons of digests and inspections, and reports what differs.
+
+use super::Driver;
+use crate::{
+    callers::{self, SNAPSHOT_COST},
+    payload::Payload,
+    protocol::{Entry, Event, Purpose, Route, State},
+    service::{self, VERIFY, digests::Comparison, handlers, positions},
+};
+use quorate::rules::{
+    sidecar::{CheckKind, Condition},
+    time::Timestamp,
+};
+use std::sync::Arc;
+
+/// Maximum number of methods that are named as the possible cause of a difference.
+const SUSPECTS_MAX: usize = 4;
+
+impl Driver {
+    pub(super) fn verify_if_due(&mut self, route: &Route) {
+        let (now, interval) = (self.shared.now(), self.shared.options.verify_interval);
+        if self.log.head.verified.zip(interval).is_some_and(|(last, interval)| now.since(Timestamp(last)) >= interval) {
+            self.log.head.verified = Some(now.0);
+            let (shared, path, route) = (Arc::clone(&self.shared), Arc::clone(&self.path), route.clone());
+            // Replicas that differ report that themselves.
+            self.shared.spawn(async move { _ = shared.compare(&path, route, Comparison::Verification).await });
+        }
+    }
+
+    pub(super) fn has_former_peer(&self) -> bool {
+        self.route.iter().flat_map(|route| &route.hosts).any(|host| self.shared.runs_version_1(host))
+    }
+
+    /// For each entry that is logged.
+    pub(super) fn sample_if_due(&self, entry: &Entry<Payload>) {
+        let shared = &self.shared;
+        let now = shared.now();
+        let route = self.route.as_ref().filter(|route| route.claim.epoch == entry.position.epoch);
+        let write = entry.write.as_ref().filter(|write| write.digest.is_some());
+        let Some((route, write)) = route.zip(write) else { return };
+        let is_possible = service::purpose(&write.request) == Purpose::Write
+            && route.hosts.len() > 1
+            && !shared.options.sample_timeout.is_zero()
+            && self.log.head.unsampled_until.is_none_or(|until| until <= now.0)
+            && shared.doubts.has_digest() != Some(false)
+            && !self.has_former_peer();
+        if !is_possible || !shared.sampler().try_begin(now, &write.request.method) {
+            return;
+        }
+
+        let (shared, path, route) = (Arc::clone(shared), Arc::clone(&self.path), route.clone());
+        let method = write.request.method.clone();
+        self.shared.spawn(async move {
+            _ = shared.compare(&path, route, Comparison::Sample { method: method.clone() }).await;
+            shared.sampler().end(shared.now(), &method);
+        });
+    }
+
+    pub(super) fn inspect(&mut self) {
+        let (shared, path) = (Arc::clone(&self.shared), Arc::clone(&self.path));
+        let last_write = self.log.head.last_write;
+        self.work.spawn(async move {
+            shared.until_surveyed().await;
+            handlers::until_ended(&shared, &path).await;
+            Event::Inspected(positions::applied_once_reachable(&shared, &path, last_write).await)
+        });
+    }
+
+    /// Has supervisors wake the primary of a replica in doubt, so that no call has to.
+    pub(super) fn report_doubt(&mut self, state: State) {
+        let Some(claim) = &self.durable.fence else { return };
+        let is_in_doubt = matches!(state, State::Doubtful(_));
+        match (std::mem::replace(&mut self.is_in_doubt, is_in_doubt), state) {
+            (false, State::Doubtful(_)) => self.shared.doubts.add(claim.repository, CheckKind::Confirm),
+            (true, State::At(_)) => self.shared.doubts.forget(claim.repository, CheckKind::Confirm),
+            _ => {}
+        }
+    }
+
+    /// This replica had another result than its primary, for the entry after its log.
+    pub(super) async fn report_divergence(&mut self, request: &Payload) {
+        if !self.charge_settlement(request) {
+            let method = self.suspects(request, self.log.head.index() + 1).await;
+            tracing::error!(path = &*self.path, method, "this replica's result differs from the primary's");
+            self.shared.findings.set(&self.path, &self.shared.name, Condition::Diverged { method });
+        }
+    }
+
+    pub(super) async fn report_outvoted(&mut self, index: u64) {
+        let entry = self.log.entries(index..index + 1).await.ok().flatten().and_then(|mut entries| entries.pop());
+        let request = entry.and_then(|entry| entry.write).map(|write| write.request);
+        if request.as_ref().is_some_and(|request| self.charge_settlement(request)) {
+            self.log.head.has_lost_settlement = true;
+            return;
+        }
+        let method = match &request {
+            Some(request) => self.suspects(request, index).await,
+            None => None,
+        };
+        tracing::error!(path = &*self.path, method, "the replicas agree on another result than this primary's");
+        self.shared.findings.set(&self.path, &self.shared.name, Condition::Outvoted { method });
+    }
+
+    /// Returns whether it is a settlement, whose difference is expected. Each node charges it, because any may be the next primary.
+    fn charge_settlement(&self, request: &Payload) -> bool {
+        let Comparison::Settlement { method, .. } = Comparison::of(request) else { return false };
+        tracing::warn!(
+            path = &*self.path,
+            method,
+            "a failed write may have changed the primary's data, which costs a snapshot"
+        );
+        if let Some(fingerprint) = request.fingerprint {
+            callers::charge(&self.shared, &self.path, method, fingerprint.caller, SNAPSHOT_COST);
+        }
+        true
+    }
+
+    /// The methods that may have caused the difference which the entry with this index shows.
+    async fn suspects(&mut self, request: &Payload, index: u64) -> Option<String> {
+        if request.method != VERIFY {
+            return Some(request.method.clone());
+        }
+        let Comparison::Sample { method } = Comparison::of(request) else { return None };
+        let log = self.log.head.log;
+        let mut others = self.shared.blocking(move |store| store.methods_before(log, index)).await.unwrap_or_default();
+        others.retain(|other| other != method);
+        Some(Vec::from_iter([method.clone()].into_iter().chain(others).take(SUSPECTS_MAX)).join(" or "))
+    }
+}

@@ -1,0 +1,118 @@
+//! The service's digests, and the entries by which replicas compare them.
+
+use super::VERIFY;
+use crate::{
+    engine::Shared,
+    mailbox::Event,
+    payload::Payload,
+    protocol::{Evidence, Executed},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::{
+    io,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::time::{Instant, timeout};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// How long writes may pause for the digest of a snapshot, or for that after an ambiguous status.
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Why an entry compares digests.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Comparison {
+    /// An operator, the daily schedule or a handler that may have run on.
+    Verification,
+    /// After a write of this method.
+    Sample { method: String },
+    /// In place of a write of this method that has ended with an ambiguous status.
+    Settlement { method: String, has_digest: bool },
+}
+
+impl Comparison {
+    pub(crate) fn of(request: &Payload) -> &Self {
+        request.comparison.as_deref().unwrap_or(&Comparison::Verification)
+    }
+
+    pub(crate) fn into_request(self) -> Payload {
+        Payload { method: VERIFY.to_owned(), comparison: Some(Box::new(self)), ..Payload::of(Bytes::new()) }
+    }
+}
+
+/// What the node has seen of its service's digests.
+#[derive(Default)]
+pub(crate) struct Digests {
+    first: OnceLock<u64>,
+    has_varied: AtomicBool,
+}
+
+impl Digests {
+    /// Equal digests spare a snapshot only once two have differed: a constant one would call all data equal.
+    pub(crate) fn has_varied(&self) -> bool {
+        self.has_varied.load(Ordering::Relaxed)
+    }
+}
+
+/// The result belongs to a position only if no write of the repository runs meanwhile.
+pub(crate) async fn compute(shared: &Arc<Shared>, path: &str, limit: Duration) -> io::Result<u64> {
+    let began = Instant::now();
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("the digest takes longer than {limit:?}"));
+    let digest = timeout(limit, shared.snapshots.digest(path)).await.map_err(late).flatten();
+    if began.elapsed() >= shared.options.sample_timeout {
+        shared.repositories.mailbox(shared, path).post(Event::SlowDigest(began.elapsed()));
+    }
+    if digest.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Unsupported) {
+        shared.doubts.set_has_digest(false);
+    }
+
+    let digest = xxh3_64(&digest?);
+    shared.doubts.set_has_digest(true);
+    if *shared.digests.first.get_or_init(|| digest) != digest {
+        shared.digests.has_varied.store(true, Ordering::Relaxed);
+    }
+    Ok(digest)
+}
+
+/// Tries one if the node has not needed any yet.
+pub(crate) async fn are_offered(shared: &Arc<Shared>, path: &str) -> bool {
+    if shared.doubts.has_digest().is_none() {
+        _ = compute(shared, path, PAUSE_MAX).await;
+    }
+    shared.doubts.has_digest() != Some(false)
+}
+
+/// On a primary, after an ambiguous status.
+pub(super) async fn settlement(shared: &Arc<Shared>, path: &str, write: &Payload) -> Evidence<Payload> {
+    let digest = compute(shared, path, PAUSE_MAX).await.ok().filter(|_| shared.digests.has_varied());
+    let comparison = Comparison::Settlement { method: write.method.clone(), has_digest: digest.is_some() };
+    Evidence::Comparison { request: Payload { fingerprint: write.fingerprint, ..comparison.into_request() }, digest }
+}
+
+/// Executes a comparison's entry. `expected` is the primary's digest, on a replica. The response is empty, or the text of the error.
+pub(super) async fn compare(
+    shared: &Arc<Shared>,
+    path: &str,
+    comparison: &Comparison,
+    expected: Option<u64>,
+) -> Executed<Payload> {
+    let digest = match comparison {
+        Comparison::Settlement { has_digest: false, .. } => Ok(0),
+        Comparison::Verification | Comparison::Settlement { .. } => {
+            compute(shared, path, shared.options.write_timeout).await
+        }
+        Comparison::Sample { .. } => {
+            // A sample that a replica cannot take in time shows nothing.
+            compute(shared, path, shared.options.sample_timeout).await.or_else(|error| expected.ok_or(error))
+        }
+    };
+    match digest {
+        Ok(digest) => Executed::Applied { response: Payload::of(Bytes::new()), digest },
+        Err(error) if error.kind() == io::ErrorKind::NotConnected => Executed::NotSent,
+        Err(error) => Executed::Failed(Payload::of(error.to_string().into())),
+    }
+}

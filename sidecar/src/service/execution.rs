@@ -1,0 +1,214 @@
+//! Calls the service for an entry, and finds out what that has done to its data.
+
+use super::{
+    NotSent, VERIFY,
+    digests::{self, Comparison},
+    handlers::{self, Line, Probe},
+    positions, ready, to_its_end,
+};
+use crate::{
+    callers::{self, SNAPSHOT_COST},
+    engine::Shared,
+    findings::Kind,
+    payload::{Body, Incomplete, Payload},
+    protocol::{Event, Evidence, Executed, Execution, Input, Position},
+    snapshot::backup,
+};
+use http::{HeaderValue, Request};
+use quorate::{rules::sidecar::Condition, transport::grpc::span::Span};
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+use tower::Service as _;
+
+/// gRPC libraries send these by themselves, whatever the handler does: at a shutdown, at a limit, or if the response cannot be encoded.
+const AMBIGUOUS: [Code; 7] = [
+    Code::Cancelled,
+    Code::Unknown,
+    Code::DeadlineExceeded,
+    Code::ResourceExhausted,
+    Code::Internal,
+    Code::Unavailable,
+    Code::DataLoss,
+];
+/// How long the repository waits for a handler whose call was cancelled on a connection that lives on.
+const CANCELLED_HANDLER_WAIT: Duration = Duration::from_secs(1);
+
+/// One [`Effect::Execute`](crate::protocol::Effect::Execute).
+pub(crate) struct Job {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) path: Arc<str>,
+    pub(crate) request: Payload,
+    pub(crate) execution: Execution,
+    /// For [`Applied::logged`](crate::protocol::Applied::logged).
+    pub(crate) last_write: Option<Position>,
+    /// Whether a replica runs version 1, which cannot replay the entry for an ambiguous status.
+    pub(crate) has_former_peer: bool,
+}
+
+impl Job {
+    pub(crate) async fn run(self) -> Event<Payload> {
+        let (shared, path) = (&self.shared, &*self.path);
+        let executed = match self.request.method.as_str() {
+            VERIFY => digests::compare(shared, path, Comparison::of(&self.request), self.execution.expected).await,
+            backup::RESTORE => {
+                let executed = backup::execute(shared, path, &self.request).await;
+                positions::check_restored(shared, path, self.execution.position).await;
+                executed
+            }
+            _ => return self.write().await,
+        };
+        Input::Executed(executed).into()
+    }
+
+    fn is_replay(&self) -> bool {
+        self.execution.expected.is_some()
+    }
+
+    async fn write(&self) -> Event<Payload> {
+        let (shared, path, method) = (&self.shared, &*self.path, &self.request.method);
+        let line = Line::default();
+        let (response, digest) = match self.call(&line).await {
+            Ok((response, digest)) => (Payload { fingerprint: self.request.fingerprint, ..response }, digest),
+            Err(Incomplete::Broken(error)) if error.is::<NotSent>() => {
+                return Input::Executed(Executed::NotSent).into();
+            }
+            Err(Incomplete::Broken(error)) if line.is_remote() => {
+                return self.broken(&line, Status::from_error(error)).await;
+            }
+            Err(why) => return self.crashed(&line, &why.to_string()),
+        };
+
+        let Some(code) = response.code() else { return self.crashed(&line, "the response has no `grpc-status`") };
+        if code == Code::Ok {
+            if self.is_replay() {
+                shared.findings.clear(path, &shared.name, Kind::Failing);
+            }
+            positions::check_stored(shared, path, method, self.execution.position).await;
+            let digest = if shared.options.volatile_methods.contains(method) { 0 } else { digest };
+            return Input::Executed(Executed::Applied { response, digest }).into();
+        }
+        if AMBIGUOUS.contains(&code) {
+            return self.ambiguous(&line, code, response).await;
+        }
+        self.report_failure(&response);
+        Input::Executed(Executed::Failed(response)).into()
+    }
+
+    /// Returns the response with its digest.
+    async fn call(&self, line: &Line) -> Result<(Payload, u64), Incomplete> {
+        let (shared, write) = (&self.shared, &self.request);
+        let (Ok(uri), Some(mut service)) = (write.method.parse(), ready(shared).await) else {
+            return Err(Incomplete::Broken(NotSent("the service is not ready".into()).into()));
+        };
+        let mut request: Request<Body> = Request::new(write.body());
+        *request.method_mut() = http::Method::POST;
+        *request.version_mut() = http::Version::HTTP_2;
+        *request.uri_mut() = uri;
+        *request.headers_mut() = write.headers.headers();
+        request.extensions_mut().insert(line.clone());
+
+        let headers = request.headers_mut();
+        let role = if self.is_replay() { "replica" } else { "primary" };
+        let span = Span::client(&write.method, headers);
+        span.set("quorate.node", shared.name.as_str());
+        span.set("quorate.role", role);
+        headers.insert("quorate-role", HeaderValue::from_static(role));
+        positions::attach(headers, self.execution.position);
+        if let Some(credential) = shared.options.replica_authorization.as_ref().filter(|_| self.is_replay()) {
+            headers.insert(http::header::AUTHORIZATION, credential.clone());
+        }
+
+        let responded = async {
+            let mut response = service.call(request).await.map_err(Incomplete::Broken)?;
+            if response.status().is_client_error() && !response.headers().contains_key("grpc-status") {
+                let why = format!("the service has responded with {}", response.status());
+                response = Status::invalid_argument(why).into_http();
+            }
+            let (head, body) = response.into_parts();
+            shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await
+        };
+        let received = to_its_end(shared, &write.method, shared.options.write_timeout, responded).await;
+        span.end(received.as_ref().ok().and_then(|(response, _)| response.code()).unwrap_or(Code::Unavailable));
+        received
+    }
+
+    /// The stream was reset, or the connection has ended.
+    async fn broken(&self, line: &Line, status: Status) -> Event<Payload> {
+        if self.is_cut_off(line).await {
+            return self.crashed(line, status.message());
+        }
+        let status = Status::internal(format!("the service has reset the call: {}", status.message()));
+        self.wait_for_cancelled_handler(line).await;
+        self.resolve(Payload { fingerprint: self.request.fingerprint, ..Payload::of_status(status) }).await
+    }
+
+    /// Whether the handler has ended follows from the code, and from what has become of the connection.
+    async fn ambiguous(&self, line: &Line, code: Code, response: Payload) -> Event<Payload> {
+        if line.is_remote() && matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable) {
+            if self.is_cut_off(line).await {
+                return self.crashed(line, &format!("the service has closed the connection, with {code:?}"));
+            } else if code != Code::Unavailable {
+                self.wait_for_cancelled_handler(line).await;
+            }
+        }
+        self.resolve(response).await
+    }
+
+    /// The probe's round trip lets the end of the connection arrive, which follows the status.
+    async fn is_cut_off(&self, line: &Line) -> bool {
+        line.has_closed() || handlers::probe(&self.shared).await == Probe::Gone || line.has_closed()
+    }
+
+    async fn wait_for_cancelled_handler(&self, line: &Line) {
+        self.shared.handlers.may_run(&self.path, line.has_closed());
+        sleep(CANCELLED_HANDLER_WAIT.min(self.shared.options.handler_timeout)).await;
+        self.charge(CANCELLED_HANDLER_WAIT / 2);
+    }
+
+    async fn resolve(&self, response: Payload) -> Event<Payload> {
+        let (shared, path) = (&self.shared, &*self.path);
+        if self.has_former_peer && !self.is_replay() {
+            // The verifications that follow repair a difference.
+            shared.handlers.may_run(path, false);
+            return Input::Executed(Executed::Failed(response)).into();
+        }
+
+        let began = Instant::now();
+        let applied = positions::applied(shared, path, self.last_write).await;
+        let evidence = match applied.and_then(|applied| applied.includes(self.execution.position)) {
+            Some(is_applied) => Evidence::Position { is_applied },
+            None if self.is_replay() => Evidence::None,
+            None => digests::settlement(shared, path, &self.request).await,
+        };
+        if !matches!(evidence, Evidence::Position { is_applied: true }) {
+            self.report_failure(&response);
+        }
+        self.charge(began.elapsed());
+        Event::Ambiguous(response, evidence)
+    }
+
+    fn charge(&self, cost: Duration) {
+        if let Some(fingerprint) = self.request.fingerprint.filter(|_| !self.is_replay()) {
+            callers::charge(&self.shared, &self.path, &self.request.method, fingerprint.caller, cost);
+        }
+    }
+
+    /// On the primary an error is the client's business.
+    fn report_failure(&self, response: &Payload) {
+        if let Some(status) = self.is_replay().then(|| Status::from_header_map(&response.end().headers())).flatten() {
+            let why = format!("{} fails with {:?}: {}", self.request.method, status.code(), status.message());
+            self.shared.findings.set(&self.path, &self.shared.name, Condition::Failing(why));
+        }
+    }
+
+    fn crashed(&self, line: &Line, why: &str) -> Event<Payload> {
+        let (path, method) = (&*self.path, &self.request.method);
+        tracing::error!(path, method, why, "the outcome of a write is unknown, so this replica is in doubt");
+        if line.is_remote() {
+            self.shared.handlers.may_run(path, line.has_closed());
+        }
+        self.charge(SNAPSHOT_COST);
+        Input::Executed(Executed::Crashed).into()
+    }
+}

@@ -1,0 +1,107 @@
+//! Keeps an export of an outvoted primary before it imports, because a majority can be wrong together.
+
+use crate::{checksum, engine::Shared, findings::Kind, payload::SpoolFile, wire::unless_stalled};
+use futures_util::TryStreamExt as _;
+use quorate::elsewhere;
+use std::{
+    fs, io,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// Maximum number of exports.
+const KEPT_MAX: usize = 100;
+
+pub(crate) fn directory(data: &Path) -> PathBuf {
+    data.join("outvoted")
+}
+
+/// Paths come from clients, so they are no file names.
+fn prefix(path: &str) -> String {
+    format!("{:016x}-", checksum::of(path.as_bytes(), 0))
+}
+
+/// Tells operators where the export is, or why there is none. `log` is the number of the outvoted log, so only the first attempt to
+/// import keeps one.
+pub(crate) async fn keep(shared: &Shared, path: &str, log: u64) {
+    let file = shared.outvoted.join(format!("{}{log:016x}.export", prefix(path)));
+    let note = match export(shared, path, file.clone()).await {
+        Ok(()) => format!("{} has the data with which it was outvoted as primary of {path}", file.display()),
+        Err(error) => {
+            format!("it keeps no export of the data with which it was outvoted as primary of {path}: {error}")
+        }
+    };
+    tracing::warn!(path, note, "an outvoted primary imports");
+    shared.findings.note("", &shared.name, Kind::Kept, note);
+}
+
+async fn export(shared: &Shared, path: &str, file: PathBuf) -> io::Result<()> {
+    let bytes_max = shared.options.outvoted_bytes_max;
+    let (directory, name) = (shared.outvoted.clone(), file.clone());
+    let (exists, free) = elsewhere(move || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+        let disk = rustix::fs::statvfs(&directory)?;
+        io::Result::Ok((name.exists(), disk.f_bavail.saturating_mul(disk.f_frsize)))
+    })
+    .await??;
+    if exists {
+        return Ok(());
+    }
+
+    // The import needs room, too.
+    let limit = bytes_max.min(free / 4);
+    let spooling = shared.store.spool.create().await?;
+    let mut data = shared.snapshots.export(path);
+    let mut bytes = 0;
+    while let Some(chunk) = unless_stalled(data.try_next()).await? {
+        bytes += chunk.len() as u64;
+        if bytes > limit {
+            return Err(io::Error::other(format!("it is larger than {limit} bytes")));
+        }
+        spooling.write(chunk).await?;
+    }
+    let spooled: Arc<SpoolFile> = spooling.finish().await?;
+
+    let directory = shared.outvoted.clone();
+    elsewhere(move || {
+        shrink(&directory, bytes_max - bytes)?;
+        fs::hard_link(spooled.path(), file)?;
+        fs::File::open(directory)?.sync_all()
+    })
+    .await?
+}
+
+/// Deletes the oldest exports, so that there is room for one more.
+fn shrink(directory: &Path, bytes_max: u64) -> io::Result<()> {
+    let mut files = Vec::new();
+    for file in fs::read_dir(directory)? {
+        let file = file?;
+        let metadata = file.metadata()?;
+        files.push((metadata.modified()?, metadata.len(), file.path()));
+    }
+    files.sort();
+    let mut bytes = 0;
+    for (count, (_, length, file)) in (1..).zip(files.into_iter().rev()) {
+        bytes += length;
+        if bytes > bytes_max || count >= KEPT_MAX {
+            fs::remove_file(file)?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the exports of a replica that is erased.
+pub(crate) async fn erase(shared: &Shared, path: &str) -> io::Result<()> {
+    let (directory, prefix) = (shared.outvoted.clone(), prefix(path));
+    elsewhere(move || {
+        for file in fs::read_dir(directory).into_iter().flatten() {
+            let file = file?;
+            if file.file_name().to_string_lossy().starts_with(&prefix) {
+                fs::remove_file(file.path())?;
+            }
+        }
+        Ok(())
+    })
+    .await?
+}

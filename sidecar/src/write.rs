@@ -1,0 +1,57 @@
+//! A client's write, from its arrival to its confirmed response.
+
+use crate::{
+    callers::{self, Account, Fingerprint},
+    engine::{Error, Shared},
+    mailbox::random,
+    payload::{Body, Incomplete, Payload},
+    protocol::{Refusal, RequestId, Retry, Route},
+};
+use http::{Request, Response};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use tokio::time::{Instant, timeout};
+
+/// How long a write of a throttled caller waits for its turn.
+const THROTTLED_MAX: Duration = Duration::from_secs(30);
+
+pub(crate) async fn write(
+    shared: &Arc<Shared>,
+    path: &str,
+    route: Route,
+    id: RequestId,
+    retry: Option<Retry>,
+    request: Request<Body>,
+) -> Result<Response<Body>, Error> {
+    let arrived = Instant::now();
+    let (mut head, body) = request.into_parts();
+    let method = head.uri.path();
+    let time = u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+    head.headers.remove("grpc-timeout");
+    head.headers.insert("quorate-time", time.into());
+    head.headers.insert("quorate-seed", random().into());
+
+    let limit = shared.options.write_bytes_max;
+    let (request, digest) = shared.store.spool.receive(&head.headers, body, limit).await.map_err(|why| match why {
+        Incomplete::TooLarge => Error::TooLarge(limit),
+        why => Error::Incomplete(why.into()),
+    })?;
+    let caller = callers::identify(&head.headers, &shared.options.caller_keys);
+    let fingerprint = Fingerprint { caller, request: digest };
+    let request = Payload { method: method.to_owned(), fingerprint: Some(fingerprint), ..request };
+
+    let account = Account::of(caller, path, method);
+    let _turn = timeout(THROTTLED_MAX, shared.debts.admit(account)).await.map_err(|_| Error::Refused(Refusal::Busy))?;
+    let retry = retry.map(|retry| Retry { age: retry.age.saturating_add(arrived.elapsed()), ..retry });
+    let stored = shared.logged(path, route, id, retry, request).await?;
+
+    // Rows that have passed through version 1 have no fingerprint.
+    if stored.fingerprint.is_some_and(|first| first != fingerprint) {
+        return Err(Error::RequestIdReused);
+    }
+    let mut response = Response::new(stored.body());
+    *response.headers_mut() = stored.headers.headers();
+    Ok(response)
+}
