@@ -9,7 +9,8 @@ use crate::daemon::load_checked;
 use quorate_server::{
     RouterStatus,
     model::{
-        Answer, AvailabilityCounts, Completeness, FullOverview, Level, Placement, Status, SupervisorState, Verdict,
+        Answer, AvailabilityCounts, Completeness, FullNode, FullOverview, Level, Placement, Status, SupervisorState,
+        Verdict,
     },
     words::count,
 };
@@ -69,6 +70,9 @@ async fn check(client: &Client, printer: &Printer, config: Option<&Path>) -> Res
     };
     checks.extend(of_cluster(&state.data).into_iter().chain(state.data.placement.as_ref().map(placement)));
     checks.extend(state.data.router.as_ref().and_then(guessed_methods));
+    let nodes: Answer<Vec<FullNode>> = decode(&client.get("nodes").await?)?;
+    let sidecars = nodes.data.iter().filter(|node| node.version.is_some());
+    checks.extend(digests(&Vec::from_iter(sidecars.map(|node| (node.node.storage.as_str(), node.has_digest)))));
     let exit = if checks.iter().all(|check| check.ok) { Exit::Well } else { Exit::Wrong };
     let rows = rows(&checks);
     match printer.output {
@@ -151,6 +155,24 @@ fn redundancy(counts: Option<&AvailabilityCounts>) -> Finding {
     Finding { what: "redundancy", ok: lacking.unwrap_or(0) == 0, unknown: lacking.is_none(), detail }
 }
 
+/// Only advice, because digests are optional. Takes whether the service of each sidecar has them.
+fn digests(sidecars: &[(&str, Option<bool>)]) -> Option<Finding> {
+    let lacking = sidecars.iter().filter(|(_, has_digest)| *has_digest == Some(false));
+    let lacking: Vec<String> = lacking.map(|(name, _)| (*name).to_owned()).collect();
+    let is_offered = lacking.is_empty() && sidecars.iter().any(|(_, has_digest)| has_digest.is_some());
+    let detail = if is_offered {
+        "the service offers them".to_owned()
+    } else if lacking.is_empty() {
+        "the next write shows whether the service has a digest".to_owned()
+    } else {
+        let nodes = named(&lacking);
+        format!(
+            "warning: the service on {nodes} has no digest, so replicas can differ unnoticed. Implement `Digest`, or give `--digest`"
+        )
+    };
+    (!sidecars.is_empty()).then_some(Finding { what: "digests", ok: true, unknown: !is_offered, detail })
+}
+
 /// Only advice, because most guesses are right. `None`: the router reports none.
 fn guessed_methods(router: &RouterStatus) -> Option<Finding> {
     let lists = [("reads", &router.guessed_reads), ("writes", &router.guessed_writes)];
@@ -231,6 +253,15 @@ mod tests {
         let expected =
             "guessed methods: unknown: as reads: /a.B/Get /a.B/List; as writes: /a.B/GetOrAdd; some are not shown.";
         assert!(shown(&router).unwrap().starts_with(expected), "{:?}", shown(&router));
+    }
+
+    #[test]
+    fn a_service_without_a_digest_gets_a_warning_that_does_not_fail_the_check() {
+        let shown = |sidecars| digests(sidecars).map(|finding| rows(&[finding]).rows[0][1..].join(": "));
+        assert_eq!(shown(&[]), None);
+        assert_eq!(shown(&[("g1", Some(true)), ("g2", None)]).unwrap(), "ok: the service offers them");
+        let warning = shown(&[("g1", Some(true)), ("g2", Some(false))]).unwrap();
+        assert!(warning.starts_with("unknown: warning: the service on g2 has no digest"), "{warning}");
     }
 
     #[test]
