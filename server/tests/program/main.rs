@@ -3,6 +3,7 @@
 mod backups;
 mod copies;
 mod daily;
+mod doubts;
 mod drills;
 mod exit_codes;
 mod faults;

@@ -69,7 +69,7 @@ pub(crate) fn cluster(options: &[&str]) -> Cluster {
     cluster
 }
 
-fn file(cluster: &Cluster, node: &str) -> Option<PathBuf> {
+pub(crate) fn file(cluster: &Cluster, node: &str) -> Option<PathBuf> {
     let files = fs::read_dir(cluster.folder().join(node)).unwrap().map(|entry| entry.unwrap().path());
     files.into_iter().find(|file| file.is_file() && file.extension().is_none())
 }
@@ -78,17 +78,17 @@ pub(crate) fn data(cluster: &Cluster, node: &str) -> String {
     String::from_utf8_lossy(&file(cluster, node).and_then(|file| fs::read(file).ok()).unwrap_or_default()).into_owned()
 }
 
-fn assert_on_all_nodes_once(cluster: &Cluster, key: &str) {
+pub(crate) fn assert_on_all_nodes_once(cluster: &Cluster, key: &str) {
     until("all nodes have the same data", || NODES.iter().all(|node| data(cluster, node) == data(cluster, "g1")));
     up_to_date(cluster);
     assert_eq!(data(cluster, "g1").matches(&format!("<{key}>")).count(), 1, "{key}");
 }
 
-fn primary(cluster: &Cluster) -> String {
+pub(crate) fn primary(cluster: &Cluster) -> String {
     cluster.ask(&["primary", PATH]).1.split(' ').next().unwrap().to_owned()
 }
 
-fn replica(cluster: &Cluster) -> &'static str {
+pub(crate) fn replica(cluster: &Cluster) -> &'static str {
     NODES.into_iter().find(|node| *node != primary(cluster)).unwrap()
 }
 

@@ -80,6 +80,7 @@ impl Driver {
     /// This replica had another result than its primary, for the entry after its log.
     pub(super) async fn report_divergence(&mut self, request: &Payload) {
         if !self.charge_settlement(request) {
+            self.log.head.has_other_digest = request.method == VERIFY;
             let method = self.suspects(request, self.log.head.index() + 1).await;
             tracing::error!(path = &*self.path, method, "this replica's result differs from the primary's");
             self.shared.findings.set(&self.path, &self.shared.name, Condition::Diverged { method });

@@ -284,6 +284,7 @@ impl Driver {
             Effect::ResetLog { start, snapshot } => {
                 // A snapshot's ticket is random, and has served as the number of the log while its rows were stored.
                 let log = snapshot.unwrap_or_else(random);
+                self.log.head.changed = Some(shared.now().0);
                 self.log.alone(move |store, path, head| store.reset(path, head, log, start)).await?;
             }
             Effect::TrimLog(start) => self.log.alone(move |store, path, head| store.trim(path, head, start)).await?,
@@ -332,6 +333,7 @@ impl Driver {
                 let head = &self.log.head;
                 let replaced = match self.durable.doubt {
                     Some(Doubt::Outvoted) if !head.has_lost_settlement => Replaced::Outvoted(head.log),
+                    Some(Doubt::Diverged) if head.has_other_digest => Replaced::Outvoted(head.log),
                     Some(Doubt::Uncertain) if head.extent < Some(Extent::Data) => Replaced::Uncertain,
                     _ => Replaced::Other,
                 };

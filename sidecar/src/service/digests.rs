@@ -1,6 +1,6 @@
 //! The service's digests, and the entries by which replicas compare them.
 
-use super::VERIFY;
+use super::{VERIFY, retry_until_connected};
 use crate::{
     engine::Shared,
     mailbox::Event,
@@ -66,22 +66,27 @@ pub(crate) async fn compute(shared: &Arc<Shared>, path: &str, limit: Duration) -
     if began.elapsed() >= shared.options.sample_timeout {
         shared.repositories.mailbox(shared, path).post(Event::SlowDigest(began.elapsed()));
     }
-    if digest.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Unsupported) {
-        shared.doubts.set_has_digest(false);
+    match digest.as_ref().map_err(io::Error::kind) {
+        Ok(_) | Err(io::ErrorKind::TimedOut) => shared.doubts.set_has_digest(true),
+        Err(io::ErrorKind::Unsupported) => shared.doubts.set_has_digest(false),
+        Err(_) => {}
     }
 
     let digest = xxh3_64(&digest?);
-    shared.doubts.set_has_digest(true);
     if *shared.digests.first.get_or_init(|| digest) != digest {
         shared.digests.has_varied.store(true, Ordering::Relaxed);
     }
     Ok(digest)
 }
 
+pub(crate) async fn once_reachable(shared: &Arc<Shared>, path: &str, limit: Duration) -> io::Result<u64> {
+    retry_until_connected(shared, || compute(shared, path, limit)).await
+}
+
 /// Tries one if the node has not needed any yet.
 pub(crate) async fn are_offered(shared: &Arc<Shared>, path: &str) -> bool {
     if shared.doubts.has_digest().is_none() {
-        _ = compute(shared, path, PAUSE_MAX).await;
+        _ = once_reachable(shared, path, shared.options.sample_timeout.max(Duration::from_secs(1))).await;
     }
     shared.doubts.has_digest() != Some(false)
 }

@@ -25,11 +25,13 @@ use bytes::Bytes;
 use digests::Comparison;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use quorate::rules::sidecar::Condition;
+use quorate::rules::{backoff::Backoff, sidecar::Condition};
 use std::{io, pin::pin, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
+
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
 
 pub(crate) type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 
@@ -67,6 +69,22 @@ pub struct NotSent(pub BoxError);
 /// The service, once it can take a call.
 pub(crate) async fn ready(shared: &Shared) -> Option<Service> {
     timeout(shared.options.ready_timeout, shared.service.clone().ready_oneshot()).await.ok()?.ok()
+}
+
+/// For a question to a service that may still be starting.
+async fn retry_until_connected<T, F: Future<Output = io::Result<T>>>(
+    shared: &Shared,
+    ask: impl Fn() -> F,
+) -> io::Result<T> {
+    let mut retry = RECONNECT;
+    let deadline = Instant::now() + shared.options.write_timeout;
+    loop {
+        match ask().await {
+            Err(error) if error.kind() == io::ErrorKind::NotConnected && Instant::now() < deadline => {}
+            result => return result,
+        }
+        sleep(retry.pause()).await;
+    }
 }
 
 /// Runs a call that changes data. It cannot be given up: a handler goes on after its stream was reset, and would change the data behind

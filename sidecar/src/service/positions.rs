@@ -1,13 +1,16 @@
 //! The applied position, which a service may store with each write. It counts only while the service is seen to store it.
 
-use super::sampling::{FIRST_CALLS, METHODS_MAX};
+use super::{
+    retry_until_connected,
+    sampling::{FIRST_CALLS, METHODS_MAX},
+};
 use crate::{
     engine::Shared,
     findings::Kind,
     protocol::{Applied, Position},
 };
 use http::{HeaderMap, HeaderValue};
-use quorate::rules::{backoff::Backoff, epoch::Epoch};
+use quorate::rules::epoch::Epoch;
 use std::{
     collections::HashMap,
     io,
@@ -17,11 +20,10 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 const KEY: &str = "quorate-position";
 const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
-const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
 
 #[derive(Default)]
 pub(crate) struct Positions {
@@ -64,21 +66,11 @@ pub(super) async fn applied(shared: &Shared, path: &str, logged: Option<Position
 
 /// The same from a service that may still be starting.
 pub(crate) async fn applied_once_reachable(shared: &Shared, path: &str, logged: Option<Position>) -> Option<Applied> {
-    let mut retry = RETRY;
-    let deadline = Instant::now() + shared.options.write_timeout;
-    loop {
-        match stored(shared, path).await {
-            Ok(stored) => return Some(Applied { stored, logged }),
-            Err(error) if error.kind() == io::ErrorKind::NotConnected && Instant::now() < deadline => {
-                sleep(retry.pause()).await
-            }
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => return None,
-            Err(error) => {
-                tracing::warn!(%error, path, "the service does not tell its position");
-                return None;
-            }
-        }
+    let stored = retry_until_connected(shared, || stored(shared, path)).await;
+    if let Some(error) = stored.as_ref().err().filter(|error| error.kind() != io::ErrorKind::Unsupported) {
+        tracing::warn!(%error, path, "the service does not tell its position");
     }
+    Some(Applied { stored: stored.ok()?, logged })
 }
 
 /// After the first successful writes of each method: a handler that forgets the position would have its write applied twice.

@@ -1,4 +1,4 @@
-//! Keeps an export of an outvoted primary before it imports, because a majority can be wrong together.
+//! Keeps an export of an outvoted primary, or of a replica with another digest, before it imports: the others can be wrong together.
 
 use crate::{checksum, engine::Shared, findings::Kind, payload::SpoolFile, wire::unless_stalled};
 use futures_util::TryStreamExt as _;
@@ -27,12 +27,12 @@ fn prefix(path: &str) -> String {
 pub(crate) async fn keep(shared: &Shared, path: &str, log: u64) {
     let file = shared.outvoted.join(format!("{}{log:016x}.export", prefix(path)));
     let note = match export(shared, path, file.clone()).await {
-        Ok(()) => format!("{} has the data with which it was outvoted as primary of {path}", file.display()),
+        Ok(()) => format!("{} has the data of {path} that a snapshot has replaced", file.display()),
         Err(error) => {
-            format!("it keeps no export of the data with which it was outvoted as primary of {path}: {error}")
+            format!("it keeps no export of the data of {path} that a snapshot has replaced: {error}")
         }
     };
-    tracing::warn!(path, note, "an outvoted primary imports");
+    tracing::warn!(path, note, "an outvoted replica imports");
     shared.findings.note("", &shared.name, Kind::Kept, note);
 }
 

@@ -118,7 +118,7 @@ pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Resu
 pub(crate) enum Replaced {
     /// It may be that of the snapshot already.
     Uncertain,
-    /// A primary's, whose log has this number.
+    /// Other replicas have other data, and may be wrong. Its log has this number.
     Outvoted(u64),
     Other,
 }

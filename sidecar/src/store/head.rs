@@ -35,12 +35,18 @@ pub(crate) struct Head {
     /// For [`Applied::logged`](crate::protocol::Applied::logged).
     #[serde(default)]
     pub(crate) last_write: Option<Position>,
+    /// The time of its last successful write or import.
+    #[serde(default)]
+    pub(crate) changed: Option<Duration>,
     /// Its digest is too slow for samples. It is tried again at this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unsampled_until: Option<Duration>,
     /// Whether it was outvoted only about a write that has failed, so that its data is not worth keeping.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_lost_settlement: bool,
+    /// Whether its digest has differed from the primary's. Between two replicas that does not show which one is right.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_other_digest: bool,
 }
 
 impl Head {
@@ -59,8 +65,14 @@ impl Head {
             Purpose::Verification if matches!(Comparison::of(&write.request), Comparison::Verification) => {
                 self.verified = Some(now.0)
             }
-            Purpose::Write if write.digest.is_some() => self.last_write = Some(entry.position),
-            Purpose::Restore => self.last_write = None,
+            Purpose::Write if write.digest.is_some() => {
+                self.last_write = Some(entry.position);
+                self.changed = Some(now.0);
+            }
+            Purpose::Restore => {
+                self.last_write = None;
+                self.changed = Some(now.0);
+            }
             _ => {}
         }
     }
@@ -70,8 +82,16 @@ impl Head {
         let mut replaced = std::mem::take(&mut self.replaced);
         replaced.extend(self.history.is_some().then_some(self.log));
         replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
-        let Head { extent, unsampled_until, .. } = *self;
-        *self = Head { log, history: start.map(History::new), replaced, extent, unsampled_until, ..Head::default() };
+        let Head { extent, changed, unsampled_until, .. } = *self;
+        *self = Head {
+            log,
+            history: start.map(History::new),
+            replaced,
+            extent,
+            changed,
+            unsampled_until,
+            ..Head::default()
+        };
     }
 
     pub(crate) fn has_intent(&self) -> bool {

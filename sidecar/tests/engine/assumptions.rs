@@ -275,3 +275,35 @@ async fn a_request_id_fetches_no_response_of_another_request_or_caller_on_any_pr
     }
     assert_eq!(cluster.read("a").await, "mine");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_export_that_shows_a_later_write_does_not_count() {
+    let cluster = cluster_of(|_| {}).await;
+    change(&cluster, [0], |habits| habits.exports_late = true);
+    cluster.engine(1).command("a", Command::Resync).await.unwrap();
+    cluster.read("a").await;
+    until("it is reported", async || reports(&cluster, 1, "the digest differs from the primary's")).await;
+    assert!(!cluster.row("a").in_sync.contains(&cluster.nodes[1].name));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_commits_before_an_error_of_its_own_is_found_by_the_next_sample() {
+    let cluster = cluster_of(|_| {}).await;
+    change(&cluster, [0], |habits| habits.fails_after = Some(9));
+    assert_eq!(write(&cluster, "Push", "failed").await, 9);
+    change(&cluster, [0], |habits| habits.fails_after = None);
+    write(&cluster, "Push", "next").await;
+    rest(&cluster).await;
+    assert_eq!(cluster.nodes[0].service.list("a"), ["first", "next"]);
+    assert!(cluster.engine(0).findings().0.iter().any(|found| matches!(found.condition, Condition::Outvoted { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn between_two_replicas_the_primary_wins_and_the_other_keeps_an_export() {
+    let cluster = cluster_of(|_| {}).await;
+    cluster.kill(2);
+    cluster.nodes[0].service.lists.lock().unwrap().clear();
+    cluster.engine(0).command("a", Command::Verify(cluster.route("a"))).await.unwrap();
+    let kept = files_below(&cluster.nodes[1].directory.path().join("outvoted"));
+    assert_eq!((fs::read_to_string(&kept[0]).unwrap().as_str(), cluster.read("a").await.as_str()), ("first\n", ""));
+}

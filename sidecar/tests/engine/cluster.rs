@@ -77,6 +77,8 @@ pub struct Habits {
     pub tells_position: bool,
     pub forgets_position: bool,
     pub ignores_imports: bool,
+    /// The export shows a write that came after its first byte.
+    pub exports_late: bool,
     /// The code of each write, before it has changed the data.
     pub fails_before: Option<u32>,
     /// The same afterwards.
@@ -168,6 +170,9 @@ impl Snapshots for Service {
         self.holds_exports.subscribe().wait_for(|holds| !holds).await.unwrap();
         let mut data: Vec<u8> =
             self.list(&request.get_ref().path).iter().flat_map(|line| format!("{line}\n").into_bytes()).collect();
+        if self.habits().exports_late {
+            data.extend(b"later\n");
+        }
         let error = self.export_breaks_after.lock().unwrap().map(|length| {
             data.truncate(length);
             Err(Status::data_loss("a disk error"))

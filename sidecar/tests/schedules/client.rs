@@ -111,11 +111,11 @@ impl World {
         self.after(patience, move |world| world.attempt_ended(attempt, Ending::TimedOut));
     }
 
-    /// The first attempt of a write arrives after its retries.
-    pub fn deliver_first_attempt(&mut self, call: u64, route: Route) {
+    /// An attempt of a write arrives after later ones.
+    pub fn deliver_late(&mut self, call: u64, route: Route, retry: Option<Retry>) {
         let node = self.index(route.claim.primary.as_ref().unwrap());
         let request = Body::Request { method: Method::Append, value: call, takes: ms(1) };
-        let write = Write { id: RequestId(call.into()), retry: None, transfer: Duration::ZERO, request };
+        let write = Write { id: RequestId(call.into()), retry, transfer: Duration::ZERO, request };
         self.call(node, Call::Write(route, write), Caller::Writer(Attempt { call, number: 0 }), ms(5_000));
     }
 

@@ -353,6 +353,6 @@ fn a_write_that_has_failed_stays_so_if_a_power_cut_takes_its_entry(world: &mut W
 
     (0..world.nodes.len()).for_each(|node| world.kill(node, true, ms(1)));
     world.run_for(ms(2));
-    world.deliver_first_attempt(call, route);
+    world.deliver_late(call, route, None);
     recovers(world);
 }

@@ -9,6 +9,7 @@
 //! | `records` | what clients were told, and what must hold always |
 //! | `faults` | what goes wrong in one history |
 //! | `drills` | what must hold in a quiet cluster |
+//! | `limits` | what happens if an assumption is false that no replica can check |
 //! | `scenarios` | schedules that the search meets seldom or never |
 
 mod client;
@@ -16,6 +17,7 @@ mod database;
 mod drills;
 mod faults;
 mod handlers;
+mod limits;
 mod node;
 mod records;
 mod scenarios;
