@@ -25,7 +25,7 @@ async fn the_log_of_every_release_opens_whole_and_then_names_its_format_to_older
             let entries = store.entries(head.log, 1..head.index() + 1).unwrap().unwrap();
             let mut writes: Vec<_> = entries.into_iter().filter_map(|entry| entry.write).collect();
             assert_eq!(store.responses(head.log).unwrap().map(Result::unwrap).count(), writes.len());
-            writes.retain(|write| write.request.method != VERIFY);
+            writes.retain(|write| write.request.method != service::VERIFY);
             assert_eq!(writes.len(), 3);
             let large: Vec<_> = writes[2].request.file_chunks().try_collect().await.unwrap();
             assert!(large.concat().ends_with(&[b'x'; 66_000]));
