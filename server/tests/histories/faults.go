@@ -82,8 +82,6 @@ var (
 	solitary       = []string{"power-cut-all", "ignore-imports", "mix-addresses", "clone-node"}
 	needingVolumes = []string{"power-cut", "power-cut-all", "lose-volume"}
 	needingDigest  = []string{"ignore-imports"}
-	// These are played only if they are named.
-	optional = []string{"ambiguous-status", "stop-service", "lose-volume", "power-cut-all", "flip-bit", "truncate-log", "ignore-imports", "mix-addresses", "clone-node", "reuse-request-id"}
 )
 
 var faults = []fault{

@@ -30,7 +30,7 @@ func chooseFaults(names string, impossible []string) (chosen []fault) {
 		if len(impossible) > 0 {
 			log.Printf("not played, for lack of loop devices or a digest: %v", impossible)
 		}
-		return slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.isIn(impossible) || names == "" && f.isIn(optional) })
+		return slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.isIn(impossible) })
 	}
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(faults, func(f fault) bool { return f.name == name })
