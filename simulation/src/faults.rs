@@ -96,6 +96,7 @@ impl World {
         }
         self.say(format!("{loss:?}"));
         match loss {
+            Loss::Violation(violation) => self.violate(violation).await,
             Loss::Confusion(confusion) => self.confuse(confusion).await,
             Loss::EmptyDisk(node) | Loss::OldDisk(node) => {
                 let is_noticed = {
@@ -286,6 +287,7 @@ impl World {
             Event::ElectionRace { repository, node } => self.race_elections(repository, node, step.lasting).await,
             Event::CopyRace { repository, supervisor } => self.race_copies(repository, supervisor).await,
             Event::MixUpAddresses => self.mix_up_addresses(step.lasting).await,
+            Event::AmbiguousStatuses(number) => self.send_ambiguous_statuses(number, step.lasting).await,
             Event::Remove => self.remove_and_create().await,
             Event::Placement(change) => self.change_placement(change, step.lasting).await,
             Event::DatabaseDown => self.stop_database(step.lasting).await,

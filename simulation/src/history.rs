@@ -169,6 +169,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
     let mut nodes = Vec::new();
     for number in 1..=plan.nodes {
         let mut node = Node::new(number, folder, repositories.clone())?;
+        node.habits = Arc::new(plan.habits.into());
         node.start(&network, records)?;
         nodes.push(node);
     }

@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// How long an operator repeats a step that must succeed.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
 
-type Played = Result<(), Box<dyn Error>>;
+pub(crate) type Played = Result<(), Box<dyn Error>>;
 
 /// Nodes are counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Tenant {
 }
 
 /// Repeats a step until it succeeds.
-async fn insist(what: &str, step: impl AsyncFn() -> Played) -> Played {
+pub(crate) async fn insist(what: &str, step: impl AsyncFn() -> Played) -> Played {
     let began = Instant::now();
     while let Err(error) = step().await {
         if began.elapsed() > DONE_WITHIN {
@@ -114,7 +114,7 @@ impl World {
         node % self.count.1 + 1
     }
 
-    fn stop_node(&self, node: usize) -> std::io::Result<()> {
+    pub(crate) fn stop_node(&self, node: usize) -> std::io::Result<()> {
         lock(&self.nodes)[node - 1].kill(&self.network)
     }
 

@@ -8,13 +8,14 @@
 //! |---|---|
 //! | `plan` | what goes wrong and when, drawn from the seed |
 //! | `history` | the course of one history |
-//! | `faults`, `races`, `removal`, `identities` | carry the plan out |
+//! | `faults`, `races`, `removal`, `identities`, `assumptions` | carry the plan out |
 //! | `records` | what clients were told, and the promises that must hold |
 //! | `database_calls` | checks each election when it is committed, and finds loops without a pause |
 //! | `network`, `seeded`, `memory` | delays, partitions and dead machines; clocks and random numbers; memory in use |
 //! | `node`, `sidecar`, `disk`, `supervisor`, `client`, `follower` | the machines |
 //! | `search` | many seeds, and the shortest history that still breaks a promise |
 
+mod assumptions;
 mod client;
 mod database_calls;
 mod disk;

@@ -1,6 +1,7 @@
 //! A storage node. Unless it is a sidecar, it is `quorate::node` around a service that appends entries to a log for each repository.
 
 use crate::{
+    assumptions::Habits,
     disk::Disk,
     network::{Machine, Network, Process},
     records::{Entry, Records},
@@ -61,6 +62,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) struct Node {
     number: usize,
     pub(crate) disk: Disk,
+    pub(crate) habits: Arc<Mutex<Habits>>,
     server: Option<JoinHandle<()>>,
     /// How many disks there were, for the names of their folders.
     disks: usize,
@@ -74,7 +76,7 @@ impl Node {
         repositories: Arc<[(String, RepositoryId)]>,
     ) -> Result<Self, std::io::Error> {
         let disk = Disk::empty(folder.join(format!("g{number}-0")))?;
-        Ok(Self { number, disk, server: None, disks: 0, repositories })
+        Ok(Self { number, disk, habits: Arc::default(), server: None, disks: 0, repositories })
     }
 
     pub(crate) fn machine(&self) -> Machine {
@@ -89,8 +91,15 @@ impl Node {
         let (process, accepted) = network.start(self.machine());
         if records.has_sidecars() {
             let (logs, repositories) = (Arc::clone(&self.disk.logs), Arc::clone(&self.repositories));
-            let service =
-                sidecar::Service { number: self.number, logs, repositories, process, records: records.clone() };
+            let service = sidecar::Service {
+                number: self.number,
+                logs,
+                positions: Arc::clone(&self.disk.positions),
+                habits: Arc::clone(&self.habits),
+                repositories,
+                process,
+                records: records.clone(),
+            };
             self.server = Some(sidecar::start(service, &self.disk, accepted)?);
             return Ok(());
         }

@@ -1,6 +1,11 @@
 //! What goes wrong in a history, and what operators do meanwhile: drawn from the seed before it begins.
 
-use crate::{identities::Confusion, network::Machine, placement::Change};
+use crate::{
+    assumptions::{Habits, Violation},
+    identities::Confusion,
+    network::Machine,
+    placement::Change,
+};
 use quorate::store::StoreOp;
 use std::time::Duration;
 
@@ -27,6 +32,8 @@ pub(crate) struct Plan {
     pub(crate) nodes: usize,
     /// Whether the nodes are sidecars. It does not depend on the seed.
     pub(crate) has_sidecars: bool,
+    /// Of their service.
+    pub(crate) habits: Habits,
     /// Whether replicas move. The last two nodes are then in no configuration file.
     pub(crate) has_moves: bool,
     pub(crate) repositories: usize,
@@ -115,6 +122,8 @@ pub(crate) enum Event {
     Placement(Change),
     /// Supervisors have the addresses of the nodes in the wrong order. Only with sidecars.
     MixUpAddresses,
+    /// Only with sidecars.
+    AmbiguousStatuses(usize),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,6 +146,8 @@ pub(crate) enum Loss {
     RestoredBackup { outdated: Option<usize> },
     /// Only with sidecars, and in the last phase.
     Confusion(Confusion),
+    /// Only with sidecars.
+    Violation(Violation),
 }
 
 impl Plan {
@@ -208,7 +219,18 @@ impl Plan {
             let loss = Loss::Confusion(Confusion::of(&mut random, nodes, has_moves));
             phases.push(Phase { steps: Vec::new(), loss: Some((number + 3, loss)), away: Duration::ZERO });
         }
+        let habits = Habits { lacks_digest: random.u8(..3) == 0, stores_position: random.bool(), ..Habits::default() };
+        if has_sidecars && random.u8(..3) == 0 {
+            let at = Duration::from_millis(random.u64(0..2_000));
+            let what = Event::AmbiguousStatuses(random.usize(1..=nodes));
+            phases[0].steps.push(Step { number: number + 4, at, lasting: lasting(&mut random), what });
+        }
+        if has_sidecars && random.u8(..4) == 0 {
+            let loss = Loss::Violation(Violation::of(&mut random, nodes, habits));
+            phases.insert(1, Phase { steps: Vec::new(), loss: Some((number + 5, loss)), away: Duration::ZERO });
+        }
         Plan {
+            habits,
             supervisors,
             nodes,
             has_sidecars,

@@ -2,6 +2,7 @@
 //! Its writes have empty responses, so comparing responses repairs nothing.
 
 use crate::{
+    assumptions::Habits,
     disk::Disk,
     identities::TENANTS,
     network::Process,
@@ -18,6 +19,7 @@ use proto::{Blob, GetRequest, ListRequest, PutReply, blobs_server};
 use quorate::{rules::ids::RepositoryId, transport::grpc::BytesCodec};
 use quorate_sidecar::{Body, Data, Settings, Sidecar, Simulated, Snapshots};
 use std::{
+    collections::BTreeMap,
     convert::Infallible,
     io,
     sync::{Arc, Mutex},
@@ -34,6 +36,8 @@ const LOG_BYTES_MAX: u64 = 500_000;
 pub(crate) struct Service {
     pub(crate) number: usize,
     pub(crate) logs: Arc<Mutex<Logs>>,
+    pub(crate) positions: Arc<Mutex<BTreeMap<i64, String>>>,
+    pub(crate) habits: Arc<Mutex<Habits>>,
     pub(crate) repositories: Arc<[(String, RepositoryId)]>,
     pub(crate) process: Process,
     pub(crate) records: Records,
@@ -93,11 +97,22 @@ impl Service {
         if !self.process.is_alive() {
             return Err(Status::unavailable("this process is dead"));
         }
+        let habits = *lock(&self.habits);
+        let status = if habits.is_ambiguous { Err(Status::internal("of the library")) } else { Ok(()) };
+        if habits.is_ambiguous && entry.is_multiple_of(2) {
+            return status;
+        }
+        let id = self.id(text(&request, "quorate-path"));
+        let position = text(&request, "quorate-position");
+        if habits.stores_position && lock(&self.positions).insert(id, position.to_owned()).as_deref() >= Some(position)
+        {
+            self.records.broken(format_args!("g{} gets position {position}, which it would refuse", self.number));
+        }
         self.records.attempt_applied(text(&request, "quorate-request-id"));
         self.records.copied(self.number, &[entry]);
-        lock(&self.logs).entry(self.id(text(&request, "quorate-path"))).or_default().push(entry);
+        lock(&self.logs).entry(id).or_default().push(entry);
         self.process.work().await;
-        Ok(())
+        status
     }
 
     async fn log(self, repository: i64) -> Vec<u8> {
@@ -132,11 +147,12 @@ impl Snapshots for Service {
     fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>> {
         let (service, id) = (self.clone(), self.id(path));
         Box::pin(async move {
-            let (Service { number, logs, process, records, .. }, chunks) =
+            let (Service { number, logs, positions, habits, process, records, .. }, chunks) =
                 (service, data.try_collect::<Vec<_>>().await?);
             let log = decoded(&chunks.concat());
             process.work().await;
-            if process.is_alive() {
+            if process.is_alive() && (log.is_empty() || !lock(&habits).ignores_imports) {
+                lock(&positions).remove(&id);
                 records.say(format_args!("g{number} imports {} entries of repository {id}", log.len()));
                 records.copied(number, &log);
                 lock(&logs).insert(id, log);
@@ -161,6 +177,13 @@ impl Snapshots for Service {
     }
 
     fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>> {
-        self.clone().log(self.id(path)).map(|log| Ok(log.into())).boxed()
+        let offered = if lock(&self.habits).lacks_digest { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) };
+        self.clone().log(self.id(path)).map(|log| offered.map(|()| log.into())).boxed()
+    }
+
+    fn position(&self, path: &str) -> BoxFuture<'static, io::Result<String>> {
+        let position = lock(&self.positions).get(&self.id(path)).cloned().unwrap_or_default();
+        let position = lock(&self.habits).stores_position.then_some(position);
+        Box::pin(async { position.ok_or(io::ErrorKind::Unsupported.into()) })
     }
 }
