@@ -12,7 +12,7 @@ use quorate::{
     rules::{election::Target, ids::RelativePath},
     store::{ElectionStore as _, NewRepository},
 };
-use std::{error::Error, time::Duration};
+use std::{error::Error, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Longer than a stamp takes to reach the supervisors, and an epoch to reach all sidecars.
@@ -139,12 +139,17 @@ impl World {
         if !original_lives {
             self.stop_node(number)?;
         }
+        let original_logs = Arc::clone(&lock(&self.nodes)[number - 1].disk.logs);
         let original = lock(&self.nodes)[number - 1].start_clone(copy, &self.network, &self.records)?;
         // One supervisor still has the original.
         self.disconnect_supervisors(number, self.count.0 - 1);
         if original_lives {
             sleep(SEEN_WITHIN).await;
+            let (sent, _) = self.records.counts();
             self.write_to_all().await;
+            if lock(&original_logs).values().flatten().any(|entry| *entry as usize >= sent) {
+                return Err("the original still applies writes".into());
+            }
             self.disconnect_supervisors(number, self.count.0);
         }
 
@@ -193,6 +198,8 @@ impl World {
             self.stop_node(number)?;
             _ = self.create_tenant(tenant, number).await;
             self.start_node(number);
+            sleep(SEEN_WITHIN).await;
+            _ = self.supervisor()?.switchover(&tenant.target(), &node.storage, None).await;
         }
 
         let next_life = Tenant { key: TENANTS[1].key, ..tenant };
