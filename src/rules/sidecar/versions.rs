@@ -88,7 +88,7 @@ impl SupervisorMessage {
             Self::Hello { hello, .. } => Some(ToSidecar::Hello(hello)),
             Self::Heartbeat { is_deciding, .. } => Some(ToSidecar::Heartbeat { is_deciding }),
             Self::V1(message) => Some(message),
-            _ => None,
+            Self::Seen(_) | Self::Holdings(..) | Self::Checked(_) | Self::CheckFailed(_) => None,
         }
     }
 }
