@@ -60,6 +60,8 @@ pub(crate) struct World {
     pub(crate) repositories: Arc<[(String, RepositoryId)]>,
     /// The repository that was created later, unless its removal has failed.
     pub(crate) life: Mutex<Option<Life>>,
+    /// How many it began with: those with the latest data at its path. Its other hosts are learners at first.
+    pub(crate) first_replicas: Mutex<usize>,
     pub(crate) routers: Arc<[Channel]>,
     /// Numbers of supervisors and nodes.
     pub(crate) count: (usize, usize),

@@ -196,6 +196,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         supervisors: supervisors.clone(),
         repositories: repositories.clone(),
         life: Mutex::default(),
+        first_replicas: Mutex::default(),
         routers: channels.clone(),
         count: (plan.supervisors, plan.nodes),
         has_moves: plan.has_moves,

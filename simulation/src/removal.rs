@@ -107,6 +107,7 @@ impl World {
             let storages = (1..=self.count.1).map(|number| node_id(number).storage).collect();
             let new = NewRepository::new(virtual_storage(), path(PATH), storages);
             let created = succeeds(self.operator()?.repository_create(&new)).await;
+            *lock(&self.first_replicas) = self.facts().await.map_or(1, |facts| facts.replicas.len());
             self.say(format!("{PATH} is created: {created}"));
         }
         self.facts().await
@@ -123,7 +124,7 @@ impl World {
         let written = put(router.clone(), PATH, entry, (&format!("life {entry}"), None), PATIENCE).await;
         self.say(format!("write {entry} to {PATH}: {:?}", written.as_ref().map_err(tonic::Status::message)));
         let ending = if written.is_ok() { Ending::Acknowledged } else { Ending::Unknown };
-        self.records.ended(entry, ending, self.count.1 / 2 + 1);
+        self.records.ended(entry, ending, *lock(&self.first_replicas) / 2 + 1);
         written.is_ok()
     }
 
