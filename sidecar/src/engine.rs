@@ -16,7 +16,7 @@ use crate::{
         self, Service,
         digests::{Comparison, Digests},
         handlers::Handlers,
-        positions::Positions,
+        positions::{self, Positions},
         sampling::Sampler,
     },
     snapshot::{Snapshots, TRANSFERS_MAX, outvoted},
@@ -262,7 +262,7 @@ impl Engine {
             debts: Debts::default(),
             digests: Digests::default(),
             handlers: Handlers::default(),
-            positions: Positions::default(),
+            positions: Positions::open(directory)?,
             sampler: Mutex::default(),
             outvoted: outvoted::directory(directory),
             failure: Mutex::default(),
@@ -280,6 +280,7 @@ impl Engine {
         if let Some(note) = shared.store.damage_note() {
             shared.findings.set_damaged("", &shared.name, &note);
         }
+        positions::report_distrust(&shared, "a method");
         shared.spawn(run_batches);
         shared.spawn(survey::run(Arc::clone(&shared)));
         shared.spawn(sweep::run(Arc::clone(&shared)));

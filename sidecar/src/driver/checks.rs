@@ -3,8 +3,9 @@
 use super::Driver;
 use crate::{
     callers::{self, SNAPSHOT_COST},
+    findings::Kind,
     payload::Payload,
-    protocol::{Entry, Event, Purpose, Route, State},
+    protocol::{Entry, Event, Purpose, Replica, Route, State},
     service::{self, VERIFY, digests::Comparison, handlers, positions},
 };
 use quorate::rules::{
@@ -54,6 +55,19 @@ impl Driver {
             _ = shared.compare(&path, route, Comparison::Sample { method: method.clone() }).await;
             shared.sampler().end(shared.now(), &method);
         });
+    }
+
+    /// Whether the service of a certain replica has come back with older data.
+    pub(super) async fn has_lost_writes(&mut self, replica: &Replica<Payload>) -> bool {
+        let is_certain = replica.state().position().is_some() && replica.execution().is_none();
+        let has_lost =
+            is_certain && positions::has_lost_writes(&self.shared, &self.path, self.log.head.last_write).await;
+        if has_lost {
+            let why = "the service's position is before a write that it has confirmed, so the replica imports";
+            tracing::error!(path = &*self.path, "{why}");
+            self.shared.findings.note(&self.path, &self.shared.name, Kind::Position, why.to_owned());
+        }
+        has_lost
     }
 
     pub(super) fn inspect(&mut self) {

@@ -38,7 +38,7 @@ const ISOLATED: &str = "too few replicas respond to the primary";
 
 enum Snapshot {
     Fetching(AbortHandle),
-    Arrived(Fetched),
+    Arrived(Box<Fetched>),
 }
 
 struct Driver {
@@ -153,20 +153,10 @@ impl Driver {
             // Fails after damage: what the replica has in memory must confirm nothing any more.
             self.shared.store.lease()?;
             let Some((input, told)) = input else { continue };
-            let mut next = Some(input);
-            while let Some(input) = next.take() {
-                let output = replica.step(self.shared.now(), input);
-                wake = output.wake;
-                for action in output.actions {
-                    match action {
-                        Action::Effect(effect) => {
-                            next = self.carry_out(effect, &replica).await?.map(Into::into).or(next)
-                        }
-                        Action::SetExtent(extent) => self.log.head.extent = extent,
-                        Action::Inspect => self.inspect(),
-                    }
-                }
+            if self.has_lost_writes(&replica).await {
+                self.step(&mut replica, Input::Resync.into()).await?;
             }
+            wake = self.step(&mut replica, input).await?;
             self.report_doubt(replica.state());
             self.log.end_step().await?;
             told.into_iter().for_each(|told| _ = told.send(()));
@@ -174,6 +164,27 @@ impl Driver {
                 reported = self.shared.now();
                 self.report(replica.lags()).await?;
             }
+        }
+    }
+
+    /// Also passes on the results that are known at once. Returns when to wake the replica.
+    async fn step(
+        &mut self,
+        replica: &mut Replica<Payload>,
+        mut event: protocol::Event<Payload>,
+    ) -> io::Result<Option<Timestamp>> {
+        loop {
+            let output = replica.step(self.shared.now(), event);
+            let mut result = None;
+            for action in output.actions {
+                match action {
+                    Action::Effect(effect) => result = self.carry_out(effect, replica).await?.or(result),
+                    Action::SetExtent(extent) => self.log.head.extent = extent,
+                    Action::Inspect => self.inspect(),
+                }
+            }
+            let Some(input) = result else { return Ok(output.wake) };
+            event = input.into();
         }
     }
 
@@ -233,7 +244,7 @@ impl Driver {
                 while self.fetches.try_join_next().is_some() {}
                 self.snapshots.remove(&ticket)?;
                 let (header, stream) = fetched.unzip();
-                self.snapshots.extend(stream.map(|stream| (ticket, Snapshot::Arrived(stream))));
+                self.snapshots.extend(stream.map(|stream| (ticket, Snapshot::Arrived(Box::new(stream)))));
                 Input::Snapshot(ticket, header)
             }
             Event::Trim(Trim { log, expired, excess }) => {
@@ -337,9 +348,10 @@ impl Driver {
                     Some(Doubt::Uncertain) if head.extent < Some(Extent::Data) => Replaced::Uncertain,
                     _ => Replaced::Other,
                 };
-                self.work.spawn(async move { snapshot::import(&shared, &path, ticket, stream, replaced).await });
+                self.work.spawn(async move { snapshot::import(&shared, &path, ticket, *stream, replaced).await });
             }
             Effect::Remove => {
+                self.log.head.left_over = None;
                 self.log.alone(|store, path, head| store.purge(path, head)).await?;
                 self.work.spawn(async move {
                     let removal = async {

@@ -95,6 +95,7 @@ pub(super) async fn watch_service(node: Arc<Node>, service: Channel, snapshots: 
                 }
                 // A status of the service itself has no source.
                 Err(status) if status.source().is_some() || status.code() == Code::Unavailable => {
+                    node.engine.shared.positions.service_ended();
                     Err(format!("its service is not there: {}", status.message()))
                 }
                 _ => Ok(()),

@@ -1,7 +1,7 @@
 //! Tells a supervisor what this node has at a path, by its log and by the sizes that its service reports.
 
 use super::Node;
-use crate::{Snapshots, protocol::History, store::Store};
+use crate::{Snapshots, store::Store};
 use futures_util::{TryStreamExt as _, future::ready};
 use quorate::rules::sidecar::{Holding, HoldingsQuery, Inventory};
 use std::{io, sync::Arc, time::Duration};
@@ -62,10 +62,10 @@ impl SizedPaths {
 
 fn load(store: &Store, paths: Vec<String>) -> io::Result<Vec<Holding>> {
     let holding = |path: String| {
-        let (_, stored) = store.load(&path)?;
+        let (head, stored) = store.load(&path)?;
         Ok(Holding {
             path,
-            position: stored.history.as_ref().map(History::head).or(stored.durable.inherited),
+            position: head.data_position().or(stored.durable.inherited),
             is_certain: stored.durable.doubt.is_none() && !stored.has_intent,
             claim: stored.durable.fence,
             has_size: false,
@@ -116,13 +116,17 @@ async fn unlogged(node: &Node) -> io::Result<Vec<Holding>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Data, Settings, Sidecar};
+    use crate::{Data, Settings, Sidecar, node::control_tests::hello};
     use futures_util::{
         FutureExt as _, StreamExt as _,
         future::{BoxFuture, pending},
         stream::{self, BoxStream},
     };
-    use std::convert::Infallible;
+    use quorate::rules::{
+        ids::RepositoryId,
+        sidecar::{Claim, Command, Position},
+    };
+    use std::{convert::Infallible, path::Path};
 
     /// Takes 100 ms to list its sizes, and does nothing else.
     struct Service;
@@ -139,19 +143,40 @@ mod tests {
             pending().boxed()
         }
         fn remove(&self, _: &str) -> BoxFuture<'static, io::Result<()>> {
-            pending().boxed()
+            ready(Ok(())).boxed()
         }
         fn digest(&self, _: &str) -> BoxFuture<'static, io::Result<bytes::Bytes>> {
             pending().boxed()
         }
     }
 
+    fn open(directory: &Path) -> Sidecar {
+        let routes = tower::service_fn(async |_| Ok::<_, Infallible>(http::Response::new(tonic::body::Body::empty())));
+        let settings = Settings::new("g1".parse().unwrap(), directory.into());
+        Sidecar::open(settings, routes, Some(Arc::new(Service))).unwrap()
+    }
+
+    #[tokio::test]
+    async fn data_outlasts_the_repositories_at_its_path_until_it_is_erased() {
+        let directory = tempfile::tempdir().unwrap();
+        let sidecar = open(directory.path());
+        sidecar.node.membership.join(&hello(&[]), &Default::default()).await.unwrap();
+        let engine = &sidecar.node.engine;
+        let position = Some(Position { epoch: "1.1".parse().unwrap(), index: 4, run: 0 });
+        engine.shared.store.reset("p", &mut Default::default(), 1, position).unwrap();
+        let held = || load(&engine.shared.store, vec!["p".to_owned()]).unwrap()[0].position;
+
+        let removal = Claim { repository: RepositoryId(2), epoch: "1.2".parse().unwrap(), primary: None };
+        engine.command("p", Command::Fence(removal.clone())).await.unwrap();
+        assert_eq!(held(), position);
+        engine.command("p", Command::Remove(removal)).await.unwrap();
+        assert_eq!(held(), None);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn data_without_a_log_is_found_and_many_creations_share_a_listing() {
         let directory = tempfile::tempdir().unwrap();
-        let routes = tower::service_fn(async |_| Ok::<_, Infallible>(http::Response::new(tonic::body::Body::empty())));
-        let settings = Settings::new("g1".parse().unwrap(), directory.path().into());
-        let sidecar = Sidecar::open(settings, routes, Some(Arc::new(Service))).unwrap();
+        let sidecar = open(directory.path());
         let paths = HoldingsQuery::Paths(["new", "old", "empty"].map(str::to_owned).into());
         let old = [Holding { path: "old".to_owned(), claim: None, position: None, is_certain: true, has_size: true }];
         let began = Instant::now();

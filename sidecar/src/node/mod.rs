@@ -308,6 +308,7 @@ impl Sidecar {
     /// All processes of the service have ended.
     pub fn service_has_ended(&self) {
         self.node.engine.shared.handlers.service_ended();
+        self.node.engine.shared.positions.service_ended();
     }
 
     /// Reports the node as down at once, because its service has ended.

@@ -100,7 +100,7 @@ impl Applied {
     }
 
     /// Whether the service lacks a write for which it has reported success.
-    pub(super) fn shows_loss(self) -> bool {
+    pub(crate) fn shows_loss(self) -> bool {
         let both = self.stored.zip(self.logged);
         both.is_some_and(|(stored, logged)| (stored.epoch, stored.index) < (logged.epoch, logged.index))
     }

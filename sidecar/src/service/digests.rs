@@ -3,6 +3,7 @@
 use super::{VERIFY, retry_until_connected};
 use crate::{
     engine::Shared,
+    findings::Kind,
     mailbox::Event,
     payload::Payload,
     protocol::{Evidence, Executed},
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{
     io,
+    pin::pin,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -22,6 +24,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// How long writes may pause for the digest of a snapshot, or for that after an ambiguous status.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A verification that keeps calls waiting for so long is reported.
+const REPORT_AFTER: Duration = Duration::from_secs(4);
 
 /// Why an entry compares digests.
 #[derive(Clone, Serialize, Deserialize)]
@@ -98,6 +102,17 @@ pub(super) async fn settlement(shared: &Arc<Shared>, path: &str, write: &Payload
     Evidence::Comparison { request: Payload { fingerprint: write.fingerprint, ..comparison.into_request() }, digest }
 }
 
+async fn with_report<T>(shared: &Shared, path: &str, digest: impl Future<Output = T>) -> T {
+    let mut digest = pin!(digest);
+    loop {
+        if let Ok(digest) = timeout(REPORT_AFTER, &mut digest).await {
+            shared.findings.clear(path, &shared.name, Kind::Paused);
+            return digest;
+        }
+        shared.findings.note(path, &shared.name, Kind::Paused, "its calls wait for the service's digest".to_owned());
+    }
+}
+
 /// Executes a comparison's entry. `expected` is the primary's digest, on a replica. The response is empty, or the text of the error.
 pub(super) async fn compare(
     shared: &Arc<Shared>,
@@ -107,14 +122,15 @@ pub(super) async fn compare(
 ) -> Executed<Payload> {
     let digest = match comparison {
         Comparison::Settlement { has_digest: false, .. } => Ok(0),
-        Comparison::Verification | Comparison::Settlement { .. } => {
-            compute(shared, path, shared.options.write_timeout).await
-        }
-        Comparison::Sample { .. } => {
-            // A sample that a replica cannot take in time shows nothing.
-            compute(shared, path, shared.options.sample_timeout).await.or_else(|error| expected.ok_or(error))
-        }
+        Comparison::Sample { .. } if expected.is_none() => compute(shared, path, shared.options.sample_timeout).await,
+        _ if expected.is_none() => with_report(shared, path, compute(shared, path, shared.options.write_timeout)).await,
+        // A replica that gave up a slow digest would count as a vote for the primary.
+        _ => compute(shared, path, shared.options.write_timeout).await,
     };
+    // Digests may be new to the service, and this node not yet upgraded.
+    let is_sample = matches!(comparison, Comparison::Sample { .. });
+    let digest = digest
+        .or_else(|error| expected.filter(|_| is_sample && error.kind() == io::ErrorKind::Unsupported).ok_or(error));
     match digest {
         Ok(digest) => Executed::Applied { response: Payload::of(Bytes::new()), digest },
         Err(error) if error.kind() == io::ErrorKind::NotConnected => Executed::NotSent,

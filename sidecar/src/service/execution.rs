@@ -10,6 +10,7 @@ use crate::{
     callers::{self, SNAPSHOT_COST},
     engine::Shared,
     findings::Kind,
+    options::ServiceLife,
     payload::{Body, Incomplete, Payload},
     protocol::{Event, Evidence, Executed, Execution, Input, Position},
     snapshot::backup,
@@ -63,6 +64,10 @@ impl Job {
 
     fn is_replay(&self) -> bool {
         self.execution.expected.is_some()
+    }
+
+    fn may_outlive_call(&self, line: &Line) -> bool {
+        line.is_remote() || self.shared.options.service_life != ServiceLife::InProcess
     }
 
     async fn write(&self) -> Event<Payload> {
@@ -145,7 +150,7 @@ impl Job {
 
     /// Whether the handler has ended follows from the code, and from what has become of the connection.
     async fn ambiguous(&self, line: &Line, code: Code, response: Payload) -> Event<Payload> {
-        if line.is_remote() && matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable) {
+        if self.may_outlive_call(line) && matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable) {
             if self.is_cut_off(line).await {
                 return self.crashed(line, &format!("the service has closed the connection, with {code:?}"));
             } else if code != Code::Unavailable {
@@ -175,8 +180,11 @@ impl Job {
         }
 
         let began = Instant::now();
-        let applied = positions::applied(shared, path, self.last_write).await;
-        let evidence = match applied.and_then(|applied| applied.includes(self.execution.position)) {
+        let mut is_applied = self.is_applied().await;
+        if is_applied == Some(false) && handlers::until_ended_unless_verified(shared, path).await {
+            is_applied = self.is_applied().await;
+        }
+        let evidence = match is_applied {
             Some(is_applied) => Evidence::Position { is_applied },
             None if self.is_replay() => Evidence::None,
             None => digests::settlement(shared, path, &self.request).await,
@@ -186,6 +194,11 @@ impl Job {
         }
         self.charge(began.elapsed());
         Event::Ambiguous(response, evidence)
+    }
+
+    /// By the service's position.
+    async fn is_applied(&self) -> Option<bool> {
+        positions::applied(&self.shared, &self.path, self.last_write).await?.includes(self.execution.position)
     }
 
     fn charge(&self, cost: Duration) {
@@ -205,7 +218,7 @@ impl Job {
     fn crashed(&self, line: &Line, why: &str) -> Event<Payload> {
         let (path, method) = (&*self.path, &self.request.method);
         tracing::error!(path, method, why, "the outcome of a write is unknown, so this replica is in doubt");
-        if line.is_remote() {
+        if self.may_outlive_call(line) {
             self.shared.handlers.may_run(path, line.has_closed());
         }
         self.charge(SNAPSHOT_COST);

@@ -4,7 +4,7 @@
 //! Only the end of the service's process proves that a handler has ended. Without that proof the repair waits for
 //! [`Options::handler_timeout`], and verifications follow.
 
-use super::{NotSent, ready};
+use super::{NotSent, digests, ready};
 use crate::{
     engine::Shared,
     options::{Options, ServiceLife},
@@ -129,6 +129,16 @@ impl Handlers {
         });
         due
     }
+}
+
+/// [`until_ended`] for a service without digests, whose late commit no verification would find. Returns whether it had to wait.
+pub(crate) async fn until_ended_unless_verified(shared: &Arc<Shared>, path: &str) -> bool {
+    let is_awaited = shared.handlers.orphans().get(path).is_some_and(|orphan| orphan.is_awaited);
+    let must_wait = is_awaited && !digests::are_offered(shared, path).await;
+    if must_wait {
+        until_ended(shared, path).await;
+    }
+    must_wait
 }
 
 /// Returns when no earlier call of this repository is expected to change its data any more.

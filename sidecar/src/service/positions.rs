@@ -12,24 +12,40 @@ use crate::{
 use http::{HeaderMap, HeaderValue};
 use quorate::rules::epoch::Epoch;
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
+    fs::File,
     io,
+    path::{Path, PathBuf},
     sync::{
-        Mutex, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64;
 
 const KEY: &str = "quorate-position";
 const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
+/// How long a repository's first use waits for its position.
+const AUDIT_WITHIN: Duration = Duration::from_secs(2);
+/// An empty file in the node's directory. Distrust must outlast the process, because positions matter after a crash.
+const DISTRUST_FILE: &str = "positions-ignored";
 
-#[derive(Default)]
 pub(crate) struct Positions {
     /// The number of checked writes, by method.
     checked: Mutex<HashMap<String, u32>>,
     is_distrusted: AtomicBool,
+    distrust_file: PathBuf,
+    audits: Mutex<Audits>,
+}
+
+/// What was asked of the service since its start.
+#[derive(Default)]
+struct Audits {
+    lacks_positions: bool,
+    /// Their hashes.
+    paths: HashSet<u64>,
 }
 
 /// Sorts as the positions do.
@@ -78,9 +94,40 @@ pub(super) async fn check_stored(shared: &Shared, path: &str, method: &str, posi
     if shared.positions.count_call(method) && stored(shared, path).await.is_ok_and(|stored| stored != Some(position)) {
         shared.positions.is_distrusted.store(true, Ordering::Relaxed);
         tracing::error!(path, method, "the service has not stored the position of a write");
-        let why = format!("{method} does not store `{KEY}`, so the sidecar ignores positions until it restarts");
+        report_distrust(shared, method);
+        let file = shared.positions.distrust_file.clone();
+        if let Err(error) = shared.blocking(move |_| create_durably(&file)).await {
+            tracing::error!(%error, "the sidecar will trust positions again after its restart");
+        }
+    }
+}
+
+fn create_durably(file: &Path) -> io::Result<()> {
+    File::create(file)?.sync_all()?;
+    File::open(file.with_file_name("."))?.sync_all()
+}
+
+pub(crate) fn report_distrust(shared: &Shared, method: &str) {
+    if shared.positions.is_distrusted.load(Ordering::Relaxed) {
+        let file = shared.positions.distrust_file.display();
+        let why = format!("{method} does not store `{KEY}`, so positions are ignored until a start without {file}");
         shared.findings.note("", &shared.name, Kind::Position, why);
     }
+}
+
+/// Whether the service is behind the `logged` write. It is asked once after each of its starts, before a write replaces the evidence.
+pub(crate) async fn has_lost_writes(shared: &Shared, path: &str, logged: Option<Position>) -> bool {
+    let (positions, key) = (&shared.positions, xxh3_64(path.as_bytes()));
+    if positions.audits().lacks_positions || logged.is_none() || !positions.audits().paths.insert(key) {
+        return false;
+    }
+    match timeout(AUDIT_WITHIN, stored(shared, path)).await.map_err(io::Error::from).flatten() {
+        Ok(stored) => return Applied { stored, logged }.shows_loss(),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => positions.audits().lacks_positions = true,
+        Err(error) if error.kind() == io::ErrorKind::NotConnected => positions.service_ended(),
+        Err(error) => tracing::warn!(%error, path, "the service does not tell its position"),
+    }
+    false
 }
 
 /// A backup of another cluster can bring a position that is after all of this one's.
@@ -93,6 +140,21 @@ pub(super) async fn check_restored(shared: &Shared, path: &str, position: Positi
 }
 
 impl Positions {
+    pub(crate) fn open(directory: &Path) -> io::Result<Self> {
+        let distrust_file = directory.join(DISTRUST_FILE);
+        let is_distrusted = distrust_file.try_exists()?.into();
+        Ok(Self { checked: Mutex::default(), is_distrusted, distrust_file, audits: Mutex::default() })
+    }
+
+    fn audits(&self) -> MutexGuard<'_, Audits> {
+        self.audits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Its next process may have older data.
+    pub(crate) fn service_ended(&self) {
+        *self.audits() = Audits::default();
+    }
+
     /// Returns whether it is one of the method's first calls.
     fn count_call(&self, method: &str) -> bool {
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);

@@ -11,7 +11,7 @@ use crate::{
     mailbox::Notice,
     payload::{CHUNK, Payload},
     protocol::{Call, Claim, Event, Input, SnapshotHeader},
-    service::{digests, succeeds},
+    service::{digests, handlers, succeeds},
     wire::{Framed, Hello, SnapshotHead, Versions, unless_stalled},
 };
 use futures_util::{TryStreamExt as _, stream};
@@ -46,6 +46,7 @@ pub(crate) async fn serve(
     };
     let failed =
         |error: &io::Error| shared.findings.set(path, &shared.name, Condition::Failing(format!("export: {error}")));
+    timeout(FIRST_BYTE_WITHIN, handlers::until_ended_unless_verified(shared, path)).await?;
     tracing::info!(path, index = header.position.index, "an export begins");
     let digest = if stream.version > 1 { digest_of_source(shared, path).await } else { None };
     let mut data = shared.snapshots.export(path).inspect_err(failed);

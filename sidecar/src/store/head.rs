@@ -38,6 +38,9 @@ pub(crate) struct Head {
     /// The time of its last successful write or import.
     #[serde(default)]
     pub(crate) changed: Option<Duration>,
+    /// Where its last log ended, while it has none and the service still has that data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) left_over: Option<Position>,
     /// Its digest is too slow for samples. It is tried again at this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unsampled_until: Option<Duration>,
@@ -86,12 +89,18 @@ impl Head {
         *self = Head {
             log,
             history: start.map(History::new),
+            left_over: self.data_position().filter(|_| start.is_none()),
             replaced,
             extent,
             changed,
             unsampled_until,
             ..Head::default()
         };
+    }
+
+    /// Also of a former repository at this path.
+    pub(crate) fn data_position(&self) -> Option<Position> {
+        self.history.as_ref().map(History::head).or(self.left_over)
     }
 
     pub(crate) fn has_intent(&self) -> bool {

@@ -139,7 +139,7 @@ async fn kill_during_a_write(cluster: &Arc<Cluster>) {
     let service = &cluster.nodes[1].service;
     service.holds_responses.send_replace(true);
     write(cluster, "Push", "x").await;
-    until("the replica has the write", async || service.list("a").len() == 2).await;
+    until("the replica has the write", async || service.list("a").contains(&"x".to_owned())).await;
     cluster.kill(1);
     write(cluster, "Push", "y").await;
     service.holds_responses.send_replace(false);
@@ -306,4 +306,67 @@ async fn between_two_replicas_the_primary_wins_and_the_other_keeps_an_export() {
     cluster.engine(0).command("a", Command::Verify(cluster.route("a"))).await.unwrap();
     let kept = files_below(&cluster.nodes[1].directory.path().join("outvoted"));
     assert_eq!((fs::read_to_string(&kept[0]).unwrap().as_str(), cluster.read("a").await.as_str()), ("first\n", ""));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_with_a_slow_digest_does_not_vote_for_a_primary_that_has_lost_its_data() {
+    let cluster = cluster_of(|_| {}).await;
+    change(&cluster, [2], |habits| habits.digest_takes = Duration::from_millis(700));
+    cluster.nodes[0].service.lists.lock().unwrap().clear();
+    write(&cluster, "Push", "next").await;
+    until("a replica differs", async || cluster.engine(1).findings().1.diverged > 0).await;
+    assert_eq!(cluster.read("a").await, "first,next");
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_digests_a_cancelled_handler_that_commits_late_leaves_no_difference() {
+    for tells_position in [true, false] {
+        let cluster = cluster_of(|habits| (habits.tells_position, habits.lacks_digest) = (tells_position, true)).await;
+        cluster.options.lock().unwrap().service_life = ServiceLife::Independent;
+        cluster.kill(2);
+        cluster.restart(0).await;
+        cluster.read("a").await;
+        change(&cluster, [0], |habits| habits.commits_after = Some(Duration::from_secs(5)));
+        assert_eq!(write(&cluster, "Push", "late").await, 4);
+        until("the handler commits", async || cluster.nodes[0].service.list("a").len() == 2).await;
+        assert_eq!(cluster.nodes[1].service.list("a"), ["first", "late"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_that_starts_with_older_data_is_found_by_its_position_before_it_serves() {
+    let cluster = cluster_of(|habits| (habits.tells_position, habits.lacks_digest) = (true, true)).await;
+    let service = &cluster.nodes[0].service;
+    let older = (service.lists.lock().unwrap().clone(), service.positions.lock().unwrap().clone());
+    write(&cluster, "Push", "second").await;
+    rest(&cluster).await;
+    (*service.lists.lock().unwrap(), *service.positions.lock().unwrap()) = older;
+    cluster.restart(0).await;
+    assert_eq!(cluster.read("a").await, "first,second");
+    cluster.settle("a").await;
+    assert!(reports(&cluster, 0, "position is before a write"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn positions_that_a_method_does_not_store_are_still_ignored_after_a_crash() {
+    let cluster = cluster_of(|habits| (habits.tells_position, habits.lacks_digest) = (true, true)).await;
+    write(&cluster, "Touch", "").await;
+    write(&cluster, "Push", "second").await;
+    rest(&cluster).await;
+    change(&cluster, 0..3, |habits| habits.forgets_position = true);
+    kill_during_a_write(&cluster).await;
+    until("it is still reported", async || reports(&cluster, 1, "positions-ignored")).await;
+    cluster.settle("a").await;
+    assert_eq!(cluster.nodes[1].service.list("a"), ["first", "second", "x", "y"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_verification_is_reported_while_it_keeps_calls_waiting() {
+    let cluster = cluster_of(|_| {}).await;
+    change(&cluster, [0], |habits| habits.digest_takes = Duration::from_secs(30));
+    let is_reported = async || reports(&cluster, 0, "wait for the service's digest");
+    let primary = cluster.engine(0);
+    let (verified, ()) =
+        tokio::join!(primary.command("a", Command::Verify(cluster.route("a"))), until("it is reported", is_reported));
+    assert!(verified.is_ok() && !is_reported().await);
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::{
-    StreamExt as _, TryStreamExt as _,
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
@@ -55,7 +55,7 @@ pub struct Service(Arc<ServiceState>);
 pub struct ServiceState {
     pub habits: Mutex<Habits>,
     pub digests: Mutex<u32>,
-    positions: Mutex<HashMap<String, String>>,
+    pub positions: Mutex<HashMap<String, String>>,
     pub lists: Mutex<HashMap<String, Vec<String>>>,
     pub last_write: Mutex<HeaderMap>,
     pub imports: Mutex<u32>,
@@ -83,6 +83,8 @@ pub struct Habits {
     pub fails_before: Option<u32>,
     /// The same afterwards.
     pub fails_after: Option<u32>,
+    /// Each write ends with DEADLINE_EXCEEDED at once, and its handler takes so long.
+    pub commits_after: Option<Duration>,
 }
 
 impl std::ops::Deref for Service {
@@ -113,6 +115,13 @@ impl Service {
         self.lists.lock().unwrap().get(path).cloned().unwrap_or_default()
     }
 
+    async fn commit(self, path: String, line: String, position: Option<String>) {
+        if let Some(position) = position {
+            assert!(self.positions.lock().unwrap().insert(path.clone(), position.clone()) < Some(position));
+        }
+        self.lists.lock().unwrap().entry(path).or_default().push(line);
+    }
+
     /// `Append` adds the first bytes and the length of its request, and responds with the length of the list. `Push` responds with nothing.
     pub async fn call(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (head, mut body) = request.into_parts();
@@ -140,11 +149,14 @@ impl Service {
         if head.uri.path() == "/t.List/Stamp" {
             line += &format!("{:p}", Arc::as_ptr(&self.0));
         }
-        if habits.tells_position && !habits.forgets_position {
-            let position = head.headers["quorate-position"].to_str()?.to_owned();
-            assert!(self.positions.lock().unwrap().insert(path.to_owned(), position.clone()) < Some(position));
+        let position =
+            head.headers.get("quorate-position").filter(|_| habits.tells_position && !habits.forgets_position);
+        let commit = self.clone().commit(path.to_owned(), line, position.map(|text| text.to_str().unwrap().to_owned()));
+        if let Some(pause) = habits.commits_after {
+            tokio::spawn(tokio::time::sleep(pause).then(|()| commit));
+            return Ok(response(stream::empty(), 4));
         }
-        self.lists.lock().unwrap().entry(path.to_owned()).or_default().push(line);
+        commit.await;
         let count = self.lists.lock().unwrap()[path].len();
         *self.last_write.lock().unwrap() = head.headers.clone();
         self.holds_responses.subscribe().wait_for(|holds| !holds).await?;

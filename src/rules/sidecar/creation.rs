@@ -161,9 +161,11 @@ pub fn first_replicas(
     let may_be_erased = !latest.is_empty() && latest.iter().all(was_removed);
     let clean: Vec<Storage> = new.replicas.iter().filter(|storage| !erased.contains(storage)).cloned().collect();
 
+    let epoch = holders.first().filter(|_| !latest.is_empty()).and_then(|(_, held)| held.epoch());
+    let is_forgotten = epoch > removed_at && epoch.is_some_and(|epoch| epoch.era() < era);
+
     if new.is_named {
-        let epoch = holders.first().filter(|_| !latest.is_empty()).and_then(|(_, held)| held.epoch());
-        if epoch > removed_at && epoch.is_some_and(|epoch| epoch.era() < era) && !may_be_erased {
+        if is_forgotten && !may_be_erased {
             let named: Vec<Storage> = clean.into_iter().filter(|storage| latest.contains(storage)).collect();
             return if named.is_empty() { Err(CreationRefusal::LaterData(latest)) } else { Ok(named) };
         }
@@ -174,7 +176,7 @@ pub fn first_replicas(
         return Err(CreationRefusal::MaybeErased(latest));
     }
     if !latest.is_empty() && holders.iter().all(|(_, held)| held.claim.is_some()) {
-        return Ok(with_runner_up(latest, &holders, new.replicas.len()));
+        return Ok(if is_forgotten { with_runner_up(latest, &holders, new.replicas.len()) } else { latest });
     }
 
     let holders = names(&holders);
@@ -197,7 +199,8 @@ fn latest<'a>(holders: &'a [Held<'a>]) -> impl Iterator<Item = &'a Held<'a>> {
     holders.iter().filter(move |holder| best.is_some() && end(holder) == best)
 }
 
-/// A single first replica would acknowledge writes alone. The next best has every write that two had, so it can be a second one.
+/// A single first replica would acknowledge writes alone. The next best can be a second one, because sidecars compare the
+/// ends of their logs before a forgotten repository serves. After a removal they do not.
 fn with_runner_up(mut latest: Vec<Storage>, holders: &[Held<'_>], wanted: usize) -> Vec<Storage> {
     if let [(_, best), (storage, second), ..] = holders
         && latest.len() < wanted.min(2)
@@ -254,6 +257,7 @@ mod tests {
             ("empty empty 4+removed+down", "12", false, Ok("12")),
             ("empty empty 3 4 4", "123", false, Ok("45")),
             ("empty 2 3 4", "123", false, Ok("43")),
+            ("4+removed down 2", "123", false, Ok("1")),
             ("empty 3 4", "1", false, Ok("3")),
             ("empty 3 4", "12", true, Err(LaterData(storages("3")))),
             ("empty 3 4", "13", true, Ok("3")),
