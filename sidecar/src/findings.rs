@@ -27,6 +27,8 @@ pub(crate) enum Kind {
     /// For a digest.
     Paused,
     Failing,
+    /// It has acknowledged writes that the primary lacks.
+    Lost,
     Damaged,
     /// The service does not store positions as it should.
     Position,
@@ -135,6 +137,10 @@ impl Findings {
             .filter(|found| found.is_shown())
             .filter_map(|of| of.repository)
             .collect()
+    }
+
+    pub(crate) fn has(&self, path: &str, storage: &Storage, kind: Kind) -> bool {
+        self.table().get(path).is_some_and(|of_path| of_path.contains_key(&(storage.clone(), kind)))
     }
 
     pub(crate) fn clear(&self, path: &str, storage: &Storage, kind: Kind) {

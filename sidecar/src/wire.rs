@@ -100,6 +100,9 @@ pub(crate) struct SnapshotHead {
     /// The source's [`Digests::has_varied`](crate::service::digests::Digests::has_varied).
     #[serde(default)]
     pub(crate) digest_varies: bool,
+    /// Whether the receiver has acknowledged writes that the snapshot lacks.
+    #[serde(default)]
+    pub(crate) replaces_writes: bool,
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -235,7 +238,12 @@ impl Framed {
 
     pub(crate) async fn read_snapshot_head(&mut self) -> io::Result<SnapshotHead> {
         if self.version == 1 {
-            self.read().await.map(|header| SnapshotHead { header, digest: None, digest_varies: false })
+            self.read().await.map(|header| SnapshotHead {
+                header,
+                digest: None,
+                digest_varies: false,
+                replaces_writes: false,
+            })
         } else {
             self.read().await
         }

@@ -9,6 +9,7 @@ use crate::{
     service::{self, VERIFY, digests::Comparison, handlers, positions},
 };
 use quorate::rules::{
+    ids::Storage,
     sidecar::{CheckKind, Condition},
     time::Timestamp,
 };
@@ -99,6 +100,14 @@ impl Driver {
             tracing::error!(path = &*self.path, method, "this replica's result differs from the primary's");
             self.shared.findings.set(&self.path, &self.shared.name, Condition::Diverged { method });
         }
+    }
+
+    pub(super) fn report_loss(&self, replica: &Storage) {
+        let why = format!("{replica} has acknowledged writes that the primary lacks");
+        if !self.shared.findings.has(&self.path, replica, Kind::Lost) {
+            tracing::error!(path = &*self.path, "{why}");
+        }
+        self.shared.findings.note(&self.path, replica, Kind::Lost, why);
     }
 
     pub(super) async fn report_outvoted(&mut self, index: u64) {

@@ -181,6 +181,7 @@ impl Driver {
                     Action::Effect(effect) => result = self.carry_out(effect, replica).await?.or(result),
                     Action::SetExtent(extent) => self.log.head.extent = extent,
                     Action::Inspect => self.inspect(),
+                    Action::ReportLoss(replica) => self.report_loss(&replica),
                 }
             }
             let Some(input) = result else { return Ok(output.wake) };
@@ -343,6 +344,7 @@ impl Driver {
                 };
                 let head = &self.log.head;
                 let replaced = match self.durable.doubt {
+                    _ if stream.head.replaces_writes => Replaced::Outvoted(head.log),
                     Some(Doubt::Outvoted) if !head.has_lost_settlement => Replaced::Outvoted(head.log),
                     Some(Doubt::Diverged) if head.has_other_digest => Replaced::Outvoted(head.log),
                     Some(Doubt::Uncertain) if head.extent < Some(Extent::Data) => Replaced::Uncertain,

@@ -98,6 +98,8 @@ pub enum Action<B> {
     SetExtent(Option<Extent>),
     /// Wait until no earlier call can still change the data, and then ask the service for its position.
     Inspect,
+    /// Tell operators that this replica has confirmed writes which the primary lacks. Its import will replace them.
+    ReportLoss(Storage),
 }
 
 /// The result of one event.

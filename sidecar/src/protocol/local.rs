@@ -175,6 +175,17 @@ impl<B: Clone> Local<B> {
         step.emit(Effect::Persist(self.durable.clone()));
     }
 
+    /// Whether a restored database has brought back a repository that was erased here. Served empty, it would replace the data of a
+    /// later one at its path.
+    pub(super) fn has_erased(&self, claim: &Claim) -> bool {
+        let is_its_removal = |known: &Claim| {
+            known.primary.is_none() && known.repository == claim.repository && known.epoch.era() < claim.epoch.era()
+        };
+        self.history.is_none()
+            && self.durable.doubt.is_some()
+            && self.durable.fence.as_ref().is_some_and(is_its_removal)
+    }
+
     /// Stores a later election.
     pub(super) fn fence(&mut self, step: &mut Step<B>, claim: &Claim) {
         self.forget_pending();

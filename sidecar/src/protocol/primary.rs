@@ -1,8 +1,8 @@
 //! A primary that serves: it executes one write at a time, and replicates its log while the next one runs.
 
 use super::{
-    CallId, Doubt, Effect, Entry, Executed, Extent, Kind, Logged, Message, Position, Refusal, Request, RequestKind,
-    Round, Route, SnapshotHeader, Standing, Status, Suspended, Write,
+    Action, CallId, Doubt, Effect, Entry, Executed, Extent, Kind, Logged, Message, Position, Refusal, Request,
+    RequestKind, Round, Route, SnapshotHeader, Standing, Status, Suspended, Write,
     confirmation::{Confirmation, Held, Peers},
     io::Step,
     local::{Local, Task},
@@ -176,6 +176,10 @@ impl<B: Clone> Primary<B> {
             standing.and_then(|standing| standing.doubt),
             &mut self.confirmation.round,
         );
+        let is_lost = |confirmed: Position| confirmed > history.start() && !history.contains(confirmed);
+        if standing.and_then(|standing| standing.confirmed).is_some_and(is_lost) {
+            step.act(Action::ReportLoss(from.clone()));
+        }
         // Only this node writes under its epoch, so its disk has gone back in time.
         let is_forgotten = |theirs: Position| {
             theirs.epoch == self.route.claim.epoch && theirs.index > history.start().index && !history.contains(theirs)

@@ -268,6 +268,10 @@ impl<B: Clone> Replica<B> {
 
     /// Whether this is the latest election. A later one than before ends the role.
     fn admits(&mut self, step: &mut Step<B>, claim: &Claim) -> bool {
+        !self.local.has_erased(claim) && self.follow(step, claim)
+    }
+
+    fn follow(&mut self, step: &mut Step<B>, claim: &Claim) -> bool {
         if self.local.durable.fence.as_ref().is_none_or(|known| claim.is_after(known)) {
             self.local.fence(step, claim);
             self.change_role(step, Role::idle(None));
@@ -330,7 +334,10 @@ impl<B: Clone> Replica<B> {
         | Call::CatchUp(Route { claim, .. })
         | Call::Remove(claim)
         | Call::Export(claim, _)) = &call;
-        if !self.admits(step, claim) || self.leads(claim) == matches!(call, Call::CatchUp(_) | Call::Remove(_)) {
+        // An erasure may have failed, so it can be repeated.
+        let is_erasure = matches!(call, Call::Remove(Claim { primary: None, .. }));
+        let is_admitted = if is_erasure { self.follow(step, claim) } else { self.admits(step, claim) };
+        if !is_admitted || self.leads(claim) == matches!(call, Call::CatchUp(_) | Call::Remove(_)) {
             let known = self.local.durable.fence.as_ref().unwrap_or(claim);
             return step.emit(Effect::Refuse(id, Refusal::Fenced(known.clone())));
         }

@@ -109,7 +109,7 @@ async fn with_report<T>(shared: &Shared, path: &str, digest: impl Future<Output 
             shared.findings.clear(path, &shared.name, Kind::Paused);
             return digest;
         }
-        shared.findings.note(path, &shared.name, Kind::Paused, "its calls wait for the service's digest".to_owned());
+        shared.findings.note(path, &shared.name, Kind::Paused, "its writes wait for the service's digest".to_owned());
     }
 }
 
@@ -123,14 +123,14 @@ pub(super) async fn compare(
     let digest = match comparison {
         Comparison::Settlement { has_digest: false, .. } => Ok(0),
         Comparison::Sample { .. } if expected.is_none() => compute(shared, path, shared.options.sample_timeout).await,
-        _ if expected.is_none() => with_report(shared, path, compute(shared, path, shared.options.write_timeout)).await,
-        // A replica that gave up a slow digest would count as a vote for the primary.
-        _ => compute(shared, path, shared.options.write_timeout).await,
+        // Giving up counts as a vote for the primary, so a replica tries for longer. But a sample must not stop the repository.
+        Comparison::Sample { .. } => compute(shared, path, PAUSE_MAX)
+            .await
+            .or_else(|error| expected.filter(|_| error.kind() != io::ErrorKind::NotConnected).ok_or(error)),
+        Comparison::Verification | Comparison::Settlement { .. } => {
+            with_report(shared, path, compute(shared, path, shared.options.write_timeout)).await
+        }
     };
-    // Digests may be new to the service, and this node not yet upgraded.
-    let is_sample = matches!(comparison, Comparison::Sample { .. });
-    let digest = digest
-        .or_else(|error| expected.filter(|_| is_sample && error.kind() == io::ErrorKind::Unsupported).ok_or(error));
     match digest {
         Ok(digest) => Executed::Applied { response: Payload::of(Bytes::new()), digest },
         Err(error) if error.kind() == io::ErrorKind::NotConnected => Executed::NotSent,

@@ -174,6 +174,9 @@ impl Job {
     async fn resolve(&self, response: Payload) -> Event<Payload> {
         let (shared, path) = (&self.shared, &*self.path);
         if self.has_former_peer && !self.is_replay() {
+            if self.is_applied().await == Some(true) {
+                return Input::Executed(Executed::Crashed).into();
+            }
             // The verifications that follow repair a difference.
             shared.handlers.may_run(path, false);
             return Input::Executed(Executed::Failed(response)).into();

@@ -38,6 +38,7 @@ pub(crate) async fn serve(
     mut stream: Framed,
 ) -> io::Result<()> {
     let _turn = timeout(shared.options.write_timeout, shared.exports.acquire()).await?;
+    let replaces_writes = shared.findings.has(path, &from, Kind::Lost);
     let mut call = shared.repositories.mailbox(shared, path).call(Call::Export(claim, from));
     let Ok(Notice::Export { header, mut responses, pause }) =
         timeout(shared.options.write_timeout, call.next()).await?
@@ -52,7 +53,8 @@ pub(crate) async fn serve(
     let mut data = shared.snapshots.export(path).inspect_err(failed);
     let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await.map_err(io::Error::from).inspect_err(failed)??;
     drop(pause);
-    stream.write_snapshot_head(&SnapshotHead { header, digest, digest_varies: shared.digests.has_varied() }).await?;
+    let digest_varies = shared.digests.has_varied();
+    stream.write_snapshot_head(&SnapshotHead { header, digest, digest_varies, replaces_writes }).await?;
     stream.flush().await?;
     loop {
         let rows;
@@ -97,7 +99,7 @@ async fn digest_of_source(shared: &Arc<Shared>, path: &str) -> Option<u64> {
 
 /// A snapshot whose header has arrived.
 pub(crate) struct Fetched {
-    head: SnapshotHead,
+    pub(crate) head: SnapshotHead,
     stream: Framed,
     _turn: OwnedSemaphorePermit,
 }

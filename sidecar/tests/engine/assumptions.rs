@@ -3,10 +3,10 @@
 use crate::{
     RETRY,
     cluster::{Cluster, Habits, request, text, until},
-    damage::{files_below, reports},
+    damage::{files_below, reports, stop},
     imports,
 };
-use quorate::rules::sidecar::{Command, Condition};
+use quorate::rules::sidecar::{Claim, Command, Condition};
 use quorate_sidecar::{Error, ServiceLife, protocol::Refusal};
 use std::{fs, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -369,4 +369,54 @@ async fn a_verification_is_reported_while_it_keeps_calls_waiting() {
     let (verified, ()) =
         tokio::join!(primary.command("a", Command::Verify(cluster.route("a"))), until("it is reported", is_reported));
     assert!(verified.is_ok() && !is_reported().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn samples_that_fail_on_both_replicas_stop_no_write() {
+    let cluster = cluster_of(|_| {}).await;
+    change(&cluster, 1..3, |habits| habits.lacks_digest = true);
+    for line in ["x", "y"] {
+        write(&cluster, "Push", line).await;
+        rest(&cluster).await;
+    }
+    assert_eq!(imports(&cluster), [0; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledged_writes_that_the_primary_lacks_are_reported_and_kept() {
+    let cluster = cluster_of(|_| {}).await;
+    cluster.kill(2);
+    for line in ["x", "y"] {
+        write(&cluster, "Push", line).await;
+    }
+    stop(&cluster, 0).await;
+    stop(&cluster, 1).await;
+    fs::remove_dir_all(cluster.nodes[0].directory.path()).unwrap();
+    cluster.restart(0).await;
+    cluster.restart(2).await;
+    cluster.rows.lock().unwrap().get_mut("a").unwrap().in_sync =
+        [0, 2].map(|node| cluster.nodes[node].name.clone()).into();
+    cluster.elect("a", &cluster.nodes[2].name);
+    assert_eq!(cluster.read("a").await, "first");
+
+    cluster.restart(1).await;
+    cluster.settle("a").await;
+    assert!(reports(&cluster, 2, "g1 has acknowledged writes that the primary lacks"));
+    let kept = files_below(&cluster.nodes[1].directory.path().join("outvoted"));
+    assert_eq!(fs::read_to_string(&kept[0]).unwrap(), "first\nx\ny\n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erased_repository_that_a_restored_database_elects_again_is_not_served_empty() {
+    let cluster = cluster_of(|_| {}).await;
+    let mut route = cluster.route("a");
+    let removal = Claim { primary: None, ..route.claim.clone() };
+    for node in 0..3 {
+        cluster.engine(node).command("a", Command::Remove(removal.clone())).await.unwrap();
+    }
+    route.claim.epoch = "2.1".parse().unwrap();
+    let again = Claim { epoch: route.claim.epoch, ..removal.clone() };
+    let read = cluster.engine(0).read("a", route, request("Get", "a", text(""))).await;
+    assert!(matches!(read, Err(Error::Refused(Refusal::Fenced(by))) if by == removal));
+    cluster.engine(0).command("a", Command::Remove(again)).await.unwrap();
 }

@@ -79,6 +79,19 @@ async fn a_peer_of_version_1_gets_the_first_message_without_a_timeout_and_can_be
 }
 
 #[tokio::test(start_paused = true)]
+async fn beside_a_peer_of_version_1_a_write_that_the_position_shows_is_not_logged_as_failed() {
+    let cluster = intercepted().await;
+    let habits = &cluster.nodes[0].service.habits;
+    habits.lock().unwrap().tells_position = true;
+    let mut former = connect(&cluster, 0);
+    write_frame(&mut former, &encode(&cbor!({"Messages" => {"from" => "g2"}}).unwrap())).await;
+    cluster.append("a", "second").await;
+    habits.lock().unwrap().fails_after = Some(13);
+    let ended = cluster.attempt(1, None, request("Push", "a", text("x"))).await;
+    assert!(matches!(ended, Err(Error::Refused(Refusal::ServiceCrashed))), "{ended:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_peer_of_version_1_may_skip_the_offer_and_it_gets_no_byte_back() {
     let cluster = cluster().await;
     let mut former = connect(&cluster, 0);

@@ -189,6 +189,7 @@ impl World {
             match action {
                 Action::Effect(effect) => self.carry_out(node, effect),
                 Action::Inspect => self.inspect(node),
+                Action::ReportLoss(replica) => panic!("{replica} has confirmed writes that the primary lacks"),
                 Action::SetExtent(extent) if !self.nodes[node].is_former => self.nodes[node].memory.extent = extent,
                 _ => {}
             }
