@@ -289,6 +289,23 @@ async fn another_supervisor_continues_a_move() {
 }
 
 #[actix::test]
+async fn a_move_back_that_waits_for_its_turn_does_not_end_the_deletion() {
+    let cluster = Cluster::new(2, &["g4"]).await;
+    let one = &cluster.one;
+    one.placement_settings_update(|settings| settings.move_limit = 1).await.unwrap();
+    cluster.start_move("g3", "g4").await;
+    let is_due = async || !one.placement_report().await.unwrap().deletions.is_empty();
+    wait::until_async("the old replica is to be deleted", LIMIT, is_due).await;
+
+    cluster.disks.is_held.send_replace(true);
+    let other = one.plan_move(&path("r1"), &storage("g3"), &storage("g4")).await.unwrap();
+    one.start_moves(&vs(), &[other]).await.unwrap();
+    cluster.copies(1).await;
+    cluster.start_move("g4", "g3").await;
+    cluster.comes_to("r0", "g1 g2 g4").await;
+}
+
+#[actix::test]
 async fn a_replica_that_moves_back_before_its_deletion_keeps_its_data() {
     let cluster = Cluster::new(1, &["g4"]).await;
     let epoch = async || cluster.one.primary(&path("r0")).await.unwrap().epoch;

@@ -8,6 +8,7 @@ use crate::{
         backoff::Backoff,
         cache::Freshness,
         election::{Primary, Target},
+        epoch::Epoch,
         ids::{NodeId, VirtualStorage},
         placement::{
             Arrivals, Handovers, MoveReason, NodeCondition, PlacementSettings, Plan, Stage, Step, StoredMove, Throttle,
@@ -127,18 +128,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 let is_recorded = self.record_generation(&primary, generation, ready).await.iter().all(|has| *has);
                 return Ok(is_recorded.then_some(MoveChange::Forget { delay }));
             }
-            (Step::Reclaim, _) => {
-                if let Some(to) = &stored.planned.to {
-                    self.reclaim(id, to).await?;
-                }
-            }
             (Step::Elect, _) => drop(self.lookup(&target, Freshness::Latest).await?),
             (Step::HandOver(to), of) => {
                 let expected = of.as_ref().and_then(|of| Some(of.fence.as_ref()?.epoch));
                 let occasion = Occasion { why: "switchover", writes: RunningWrite::Spare, renews: false };
                 self.change_primary(self.repository(&target).await?, &to, expected, occasion).await?;
             }
-            (Step::Wait(_) | Step::Forget(_), _) => {}
+            (Step::Wait(_) | Step::Forget(_) | Step::Reclaim, _) => {}
         }
         Ok(None)
     }
@@ -290,9 +286,11 @@ impl Mover {
     }
 }
 
+/// [`Step::Reclaim`] is made together with the start. A move that was given up between the two would leave data that nothing deletes.
 pub(super) fn step_of(stored: &StoredMove, survey: &Survey) -> Step {
     let nodes = survey.nodes.get(&stored.virtual_storage);
-    nodes.map_or(Step::End, |nodes| next_step(stored, nodes, survey.records.settings.watermark))
+    let stored = StoredMove { has_deletion: false, ..stored.clone() };
+    nodes.map_or(Step::End, |nodes| next_step(&stored, nodes, survey.records.settings.watermark))
 }
 
 /// What has come of a step, before any row is changed.
@@ -306,14 +304,22 @@ enum Prepared {
 }
 
 async fn prepared<C: Clone + Send + Sync + 'static>(at: &Supervisor<C>, one: &StoredMove, step: Step) -> Prepared {
-    let is_progress = matches!(step, Step::HandOver(_) | Step::Reclaim);
-    let epoch = one.repository.as_ref().and_then(|of| Some(of.fence.as_ref()?.epoch.to_i64()));
-    match at.prepare_step(one, step).await.inspect_err(|error| telemetry::move_step_failed(&one.planned, error)) {
+    let is_handover = matches!(step, Step::HandOver(_));
+    let reclaimed = one.planned.to.as_ref().filter(|_| one.has_deletion && matches!(step, Step::Start(_)));
+    let mut epoch = one.repository.as_ref().and_then(|of| Some(of.fence.as_ref()?.epoch.to_i64()));
+    let prepare = async {
+        if let Some(to) = reclaimed {
+            at.reclaim(one.planned.repository, to).await?;
+            epoch = at.repository(&Target::Id(one.planned.repository)).await?.facts.epoch.map(Epoch::to_i64);
+        }
+        at.prepare_step(one, step).await
+    };
+    match prepare.await.inspect_err(|error| telemetry::move_step_failed(&one.planned, error)) {
         Ok(Some(change)) => {
             Prepared::Change(MoveStep { id: one.id, repository: one.planned.repository, epoch, change })
         }
-        Ok(None) if is_progress => Prepared::Progress,
-        Err(Error::WritesRunning) if is_progress => Prepared::Yielded(one.id),
+        Ok(None) if is_handover => Prepared::Progress,
+        Err(Error::WritesRunning) if is_handover || reclaimed.is_some() => Prepared::Yielded(one.id),
         Ok(None) | Err(_) => Prepared::Nothing,
     }
 }
