@@ -149,6 +149,13 @@ impl Nodes {
         Ok((known.errors.layer(connection), Slot { _taken: Arc::clone(&pooled.slots) }))
     }
 
+    /// Further calls get new connections, because one has led to another node.
+    pub(super) fn reconnect(&self, node: &NodeId) {
+        for pooled in self.open().get(node).into_iter().flat_map(|known| known.lanes.iter().flatten()) {
+            pooled.link.probe.reconnect();
+        }
+    }
+
     /// Whether the quorum considers the node down, or this supervisor does not reach it.
     pub(super) fn is_down(&self, node: &NodeId) -> bool {
         !self.reached.borrow().contains(node)

@@ -107,6 +107,9 @@ impl Calls {
             },
             Err(failed) => failed,
         };
+        if FenceRefusal::refused_by(&failed.status).is_some_and(|responder| responder != primary.storage) {
+            self.nodes.reconnect(node.node());
+        }
         attempts.was_applied |= is_write && failed.failure == Failure::Lost;
         self.routes.follow(&call.target, route, &failed.status);
         failed.wait = Wait::after_write(primary.epoch, refusal::known_epoch(&failed.status));

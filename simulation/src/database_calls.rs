@@ -10,6 +10,7 @@ use quorate::{
     store::{
         ElectionStore as _, StoreErrorKind, StoreOp,
         memory::{MemoryStore, Passing, StoreLink},
+        placement::PlacementStore as _,
     },
 };
 use std::{
@@ -50,6 +51,14 @@ impl CheckedLink {
         Ok(all)
     }
 
+    async fn note_moves_back(&self) {
+        for stored in self.database.moves_next(None, u32::MAX).await.unwrap_or_default() {
+            if let Some(to) = stored.planned.to.filter(|_| stored.has_deletion) {
+                self.records.reclaims(stored.planned.repository, to.to_string());
+            }
+        }
+    }
+
     fn check_election(&self, before: &ElectionFacts, after: &ElectionFacts) {
         if (&before.primary, before.epoch) == (&after.primary, after.epoch) {
             return;
@@ -74,6 +83,12 @@ impl StoreLink for CheckedLink {
             return Box::pin(pending());
         }
         let passed = StoreLink::pass(&self.process, op, what);
+        if op == StoreOp::Moves && what == Passing::Answer {
+            return Box::pin(tokio::task::unconstrained(async move {
+                self.note_moves_back().await;
+                passed.await
+            }));
+        }
         if !matches!(op, StoreOp::PrimaryCas | StoreOp::SettleCas) {
             return passed;
         }

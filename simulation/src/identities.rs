@@ -95,13 +95,15 @@ impl World {
 
     /// Supervisors and routers reach each node at the address of the one before.
     pub(crate) async fn mix_up_addresses(&self, lasting: Duration) {
-        for (nodes, pause) in [(Some(self.count.1), lasting), (None, Duration::ZERO)] {
-            self.network.rotate_addresses(nodes);
+        self.network.rotate_addresses(Some(self.count.1));
+        // Otherwise only the routers' new connections go astray, and no probe notices it.
+        if lasting.as_millis().is_multiple_of(2) {
             for node in 1..=self.count.1 {
                 self.disconnect_supervisors(node, self.count.0);
             }
-            sleep(pause).await;
         }
+        sleep(lasting).await;
+        self.network.rotate_addresses(None);
     }
 
     fn disconnect_supervisors(&self, node: usize, supervisors: usize) {

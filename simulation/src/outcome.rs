@@ -53,7 +53,8 @@ impl World {
         all
     }
 
-    /// Compares the disks of the nodes that are no hosts: a replica that has moved away leaves no data.
+    /// Compares the disks of the nodes that are no hosts: a replica that has moved away leaves no data, unless a move back was begun
+    /// and given up.
     pub(crate) async fn check_other_disks(&self) {
         if timeout(WHOLE_WITHIN, self.until_whole(true)).await.is_err() {
             return;
@@ -64,7 +65,10 @@ impl World {
                 read.into_iter().flat_map(|read| read.facts.replicas).map(|replica| replica.storage).collect();
             for (number, node) in (1..).zip(lock(&self.nodes).iter()) {
                 let has_data = lock(&node.disk.logs).get(&repository.0).is_some_and(|log| !log.is_empty());
-                if has_data && !recorded.contains(&node_id(number).storage) {
+                if has_data
+                    && !self.records.was_reclaimed(*repository, number)
+                    && !recorded.contains(&node_id(number).storage)
+                {
                     self.records.broken(format_args!("g{number} has data of {path}, and no replica of it"));
                 }
             }

@@ -86,6 +86,8 @@ struct State {
     refused_attempts: BTreeSet<String>,
     /// The longest log of each repository that a read from sidecars has returned.
     shown: BTreeMap<i64, Vec<Entry>>,
+    /// The replicas that were about to move back, which ends their deletion.
+    reclaimed: BTreeSet<(RepositoryId, String)>,
     digest: std::hash::DefaultHasher,
     single_copies: bool,
     old_reads_until: Option<Instant>,
@@ -219,6 +221,14 @@ impl Records {
                 "g{node} deletes its replica of repository {repository}, which counts as up to date"
             ));
         }
+    }
+
+    pub(crate) fn reclaims(&self, repository: RepositoryId, storage: String) {
+        self.state().reclaimed.insert((repository, storage));
+    }
+
+    pub(crate) fn was_reclaimed(&self, repository: RepositoryId, node: usize) -> bool {
+        self.state().reclaimed.contains(&(repository, node_id(node).storage.to_string()))
     }
 
     /// Whether applications may write to one node only. Then the data is lost with the disk of that node.

@@ -39,6 +39,15 @@ async fn the_disk_of_another_node_is_no_loss_of_data() {
 }
 
 #[actix::test]
+async fn a_connection_that_leads_to_another_node_is_replaced() {
+    let world = World::new(Profile::Default);
+    used_disks(&world, "").await("g1", "g2");
+    let before = world.node("g1").reconnects();
+    verdict(&world.supervisor("s1").await, "g1", Verdict::Unhealthy).await;
+    assert!(world.node("g1").reconnects() > before);
+}
+
+#[actix::test]
 async fn the_disk_of_a_sidecar_does_not_return_under_another_name() {
     let world = World::new(Profile::Default);
     used_disks(&world, "sidecar-").await("g4", "g3+a1");

@@ -43,6 +43,11 @@ impl Ended {
         Self::new(Outcome::Invalid, Code::FailedPrecondition, why)
     }
 
+    /// Names this node, so that a router notices if it meant another.
+    fn misdirected(node: &Node, problem: String) -> Self {
+        Self(Outcome::Refused, FenceRefusal::InvalidMetadata { problem }.before_service(node.membership.name()))
+    }
+
     pub(super) fn of(error: Error, presented: &Claim) -> Self {
         let unavailable = |outcome, why: &str| Self::new(outcome, Code::Unavailable, why);
         match error {
@@ -125,11 +130,11 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
             "{} is a sidecar, and the call has no `{ROUTE_KEY}`: all nodes of a virtual storage must be sidecars, and routers need their version",
             node.membership.name()
         );
-        return Err(Ended(
-            Outcome::Refused,
-            FenceRefusal::InvalidMetadata { problem: why }.before_service(node.membership.name()),
-        ));
+        return Err(Ended::misdirected(node, why));
     };
+    if let Some(primary) = route.claim.primary.as_ref().filter(|primary| *primary != node.membership.name()) {
+        return Err(Ended::misdirected(node, format!("the address of {primary} leads to {}", node.membership.name())));
+    }
     let of = text(headers, "quorate-virtual-storage").unwrap_or_default();
     node.membership.serves(&of).map_err(|why| Ended::new(Outcome::Refused, Code::Unavailable, why))?;
     let claim = route.claim.clone();

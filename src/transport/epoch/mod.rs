@@ -110,6 +110,10 @@ impl Inner {
         let is_wrong = why.is_some();
         let instance = responder.map(|responder| Probed::Instance(responder.instance));
         self.logs.set_probed(&self.node, why.map(Probed::WrongNode).or(instance));
+        if is_wrong {
+            // The connection would outlast a correction in the DNS or in a proxy.
+            self.probe.reconnect();
+        }
         if is_wrong && is_of_sidecar {
             self.logs.new_sidecars.send_if_modified(|nodes| nodes.insert(self.node.clone()));
         }
