@@ -27,7 +27,7 @@ pub(crate) enum Kind {
     /// For a digest.
     Paused,
     Failing,
-    /// It has acknowledged writes that the primary lacks.
+    /// It may have acknowledged writes that the primary lacks.
     Lost,
     Damaged,
     /// The service does not store positions as it should.

@@ -103,7 +103,7 @@ impl Driver {
     }
 
     pub(super) fn report_loss(&self, replica: &Storage) {
-        let why = format!("{replica} has acknowledged writes that the primary lacks");
+        let why = format!("{replica} may have acknowledged writes that the primary lacks");
         if !self.shared.findings.has(&self.path, replica, Kind::Lost) {
             tracing::error!(path = &*self.path, "{why}");
         }

@@ -98,7 +98,7 @@ pub enum Action<B> {
     SetExtent(Option<Extent>),
     /// Wait until no earlier call can still change the data, and then ask the service for its position.
     Inspect,
-    /// Tell operators that this replica has confirmed writes which the primary lacks. Its import will replace them.
+    /// Tell operators that this replica has confirmed entries which the primary lacks. After a power cut they may have changed no data.
     ReportLoss(Storage),
 }
 

@@ -401,7 +401,7 @@ async fn acknowledged_writes_that_the_primary_lacks_are_reported_and_kept() {
 
     cluster.restart(1).await;
     cluster.settle("a").await;
-    assert!(reports(&cluster, 2, "g1 has acknowledged writes that the primary lacks"));
+    assert!(reports(&cluster, 2, "g1 may have acknowledged writes that the primary lacks"));
     let kept = files_below(&cluster.nodes[1].directory.path().join("outvoted"));
     assert_eq!(fs::read_to_string(&kept[0]).unwrap(), "first\nx\ny\n");
 }
