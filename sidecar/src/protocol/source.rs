@@ -27,6 +27,8 @@ pub(super) struct Facts<'a> {
     pub(super) has_lost_log: bool,
     pub(super) copies: usize,
     pub(super) responses: &'a BTreeMap<Storage, Account>,
+    /// They may have died since their responses, and then cannot be elected.
+    pub(super) disconnected: &'a BTreeSet<Storage>,
     pub(super) in_sync: Option<&'a BTreeSet<Storage>>,
     /// Whether no further response is worth waiting for.
     pub(super) has_waited: bool,
@@ -112,7 +114,9 @@ pub(super) fn decide(facts: &Facts<'_>) -> Decision {
     let heard: Vec<Account> = candidates().map(|(_, account)| *account).collect();
     let ranking = Ranking::of(&heard);
     let better = candidates().filter(|(_, account)| ranking.rank(account) > ranking.rank(own));
-    if let Some((best, _)) = better.max_by_key(|(_, account)| ranking.rank(account)) {
+    if let Some((best, _)) =
+        better.max_by_key(|(name, account)| (!facts.disconnected.contains(*name), ranking.rank(account)))
+    {
         return Decision::Ask(RequestKind::HandOver(best.clone()));
     }
 
@@ -156,7 +160,18 @@ mod tests {
 
     /// The responses are those of g2 and g3; the in-sync set is g1 up to the given number.
     fn decision(own: Account, responses: Vec<Account>, in_sync: Option<usize>, has_led: bool) -> Decision {
+        decision_without(&BTreeSet::new(), own, responses, in_sync, has_led)
+    }
+
+    fn decision_without(
+        disconnected: &BTreeSet<Storage>,
+        own: Account,
+        responses: Vec<Account>,
+        in_sync: Option<usize>,
+        has_led: bool,
+    ) -> Decision {
         decide(&Facts {
+            disconnected,
             name: &name(1),
             epoch: "1.3".parse().unwrap(),
             own,
@@ -196,6 +211,17 @@ mod tests {
             let account = |state| Account { state, dissent: None, standing: None };
             let responses = responses.into_iter().map(account).collect();
             assert_eq!(decision(account(own), responses, in_sync, has_led), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_primary_hands_over_to_another_replica_if_the_best_has_died_since_its_response() {
+        let head = Position { epoch: "1.1".parse().unwrap(), index: 5, run: 0 };
+        let certain = Account { state: At(head), dissent: None, standing: None };
+        let own = Account { state: Doubtful(Doubt::Uncertain), ..certain };
+        for (dead, successor) in [(2, 3), (3, 2)] {
+            let decision = decision_without(&[name(dead)].into(), own, vec![certain; 2], Some(3), true);
+            assert_eq!(decision, Ask(HandOver(name(successor))));
         }
     }
 

@@ -60,6 +60,7 @@ impl Takeover {
 
     pub(super) fn status(&mut self, from: Storage, status: Status, standing: Option<Standing>) {
         if status.round == self.round {
+            self.disconnected.remove(&from);
             self.responses.insert(from, Account { state: status.state, dissent: status.dissent, standing });
         }
     }
@@ -115,6 +116,7 @@ impl Takeover {
             has_lost_log: may_have_lost_log && !is_new,
             copies: self.route.copies,
             responses: &self.responses,
+            disconnected: &self.disconnected,
             in_sync: self.in_sync.as_ref(),
             has_waited: !may_respond || step.has_reached(self.asked_at.after(PATIENCE_FOR_IN_SYNC)),
             has_waited_in_doubt: local.doubted_at.is_some_and(|since| step.has_reached(since.after(PATIENCE_IN_DOUBT))),
