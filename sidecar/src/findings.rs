@@ -1,4 +1,4 @@
-//! What operators are told about replicas. It is kept in memory, and only reports depend on it.
+//! What operators are told about replicas. It is kept in memory, and the protocol never reads it.
 
 use quorate::rules::{
     ids::{RepositoryId, Storage},

@@ -111,15 +111,20 @@ pub(super) fn decide(facts: &Facts<'_>) -> Decision {
 
     let Some(in_sync) = facts.in_sync else { return Decision::Ask(RequestKind::InSync) };
     let candidates = || facts.responses.iter().chain([(facts.name, own)]).filter(|(name, _)| in_sync.contains(*name));
-    let heard: Vec<Account> = candidates().map(|(_, account)| *account).collect();
+    let mut heard: Vec<Account> = candidates().map(|(_, account)| *account).collect();
     let ranking = Ranking::of(&heard);
     let better = candidates().filter(|(_, account)| ranking.rank(account) > ranking.rank(own));
-    if let Some((best, _)) =
-        better.max_by_key(|(name, account)| (!facts.disconnected.contains(*name), ranking.rank(account)))
+    let is_connected = |name: &Storage| !facts.disconnected.contains(name);
+    let awaits_disconnected = is_certain || !facts.has_waited_in_doubt;
+    if let Some((best, _)) = better
+        .filter(|(name, _)| awaits_disconnected || is_connected(name))
+        .max_by_key(|(name, account)| (ranking.trust(account), is_connected(name), account.state))
     {
         return Decision::Ask(RequestKind::HandOver(best.clone()));
     }
 
+    // A better replica that has died counts as one that has not responded.
+    heard.retain(|account| ranking.rank(account) <= ranking.rank(own));
     let quorum = facts.copies.max(2);
     let vouching = heard.iter().filter(|account| ranking.vouches(account, own)).count();
     let needed = match ranking.trust(own) {
@@ -222,6 +227,26 @@ mod tests {
         for (dead, successor) in [(2, 3), (3, 2)] {
             let decision = decision_without(&[name(dead)].into(), own, vec![certain; 2], Some(3), true);
             assert_eq!(decision, Ask(HandOver(name(successor))));
+        }
+    }
+
+    #[test]
+    fn a_write_quorum_in_doubt_goes_on_if_the_only_certain_replica_has_died_since_its_response() {
+        let at = |index| Position { epoch: "1.1".parse().unwrap(), index, run: 0 };
+        let standing = Standing { confirmed: Some(at(8)), doubt: None };
+        let certain = Account { state: At(at(9)), dissent: None, standing: Some(standing) };
+        let [cut, damaged] = [Extent::LogEnd, Extent::Data].map(|extent| {
+            let doubt = Some(Doubted { extent, log_head: at(9), inspection: Inspection::None });
+            Account { state: Doubtful(Doubt::Uncertain), dissent: None, standing: Some(Standing { doubt, ..standing }) }
+        });
+        let older = Account { state: At(at(3)), dissent: None, standing: Some(Standing::default()) };
+        for (what, own, other, expected) in [
+            ("a power cut", cut, cut, NewHistory),
+            ("beside damaged data", cut, damaged, Ask(InSync)),
+            ("an older disk", older, damaged, Ask(HandOver(name(3)))),
+        ] {
+            let decision = decision_without(&[name(3)].into(), own, vec![other, certain], Some(3), false);
+            assert_eq!(decision, expected, "{what}");
         }
     }
 
