@@ -10,17 +10,15 @@ mod cached_storages;
 mod catalog;
 mod election;
 mod epoch;
-mod failing_primary;
-mod handover;
 mod health;
 mod inspection;
 mod lookups;
 mod maintenance;
-mod moves;
 mod new_replicas;
 mod node_list;
 mod open;
 mod placement;
+mod primaries;
 mod reload;
 mod removal;
 mod replication;
@@ -30,7 +28,6 @@ mod settings;
 mod sidecars;
 mod stop;
 mod streams;
-mod switchover;
 mod weak;
 mod wiring;
 mod write_groups;
@@ -41,11 +38,11 @@ pub use cached_storages::CachedStorages;
 pub use catalog::read_repository_states;
 pub use health::{HealthClients, HealthMonitorHandle};
 pub use inspection::{ClusterStatus, NodeVote, SupervisorStatus};
-pub use moves::MovedPrimaries;
 #[cfg(feature = "grpc")]
 pub use open::check_start;
 pub use open::open_store;
 pub use placement::{MoveProgress, MoveState, NodeUsage, PlacementError, PlacementReport, with_stored_nodes};
+pub use primaries::MovedPrimaries;
 pub use wiring::Ports;
 pub use write_quorum::WriteTargets;
 
@@ -109,7 +106,7 @@ struct Inner<C> {
     /// Whether the store is closed with this supervisor, because it was opened for it.
     owns_store: AtomicBool,
     transport: Arc<dyn Transport<Connection = C>>,
-    handover: Arc<handover::Handover<C>>,
+    handover: Arc<primaries::Handover<C>>,
     shared: Arc<SharedState>,
     /// The current configuration.
     config: watch::Sender<Arc<Config>>,

@@ -1,6 +1,6 @@
 //! Starts and stops replication, and records copies that were made otherwise.
 
-use super::{Supervisor, WeakSupervisor, handover::Handover, node_list::NodeList};
+use super::{Supervisor, WeakSupervisor, node_list::NodeList, primaries::Handover};
 use crate::{
     actors::{
         Change, ChildSpec, ConfiguredNodes, ElectorConfig, NewPrimary, NodeHandle, Relay, ReplicationProgress,

@@ -4,7 +4,6 @@ use super::{
     Inner,
     catalog::Catalog,
     election::{self, ElectorParts},
-    handover::Handover,
     health::{
         actors::HealthActorsConfig,
         nodes::{self, NodeEntry, OpenedNode},
@@ -12,6 +11,7 @@ use super::{
     lookups::{Gate, WAITING_MAX},
     node_list::NodeList,
     placement::Placement,
+    primaries::Handover,
     reload::Reloadable,
     replication::Replications,
     write_groups::WriteGroups,

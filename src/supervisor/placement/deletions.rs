@@ -15,8 +15,8 @@ use crate::{
     },
     store::{Deleted, placement::Deletion},
     supervisor::{
+        primaries::{Occasion, RunningWrite},
         removal::WRITES_STOP,
-        switchover::{Occasion, RunningWrite},
     },
     support::causes::Causes,
     telemetry,

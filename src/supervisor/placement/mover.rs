@@ -17,7 +17,7 @@ use crate::{
         time::Timestamp,
     },
     store::placement::{MoveChange, MoveStep, STARTED_MAX},
-    supervisor::switchover::{Occasion, RunningWrite},
+    supervisor::primaries::{Occasion, RunningWrite},
     telemetry,
 };
 use futures_util::{FutureExt as _, StreamExt as _, future::join, stream};

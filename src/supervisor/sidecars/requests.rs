@@ -12,8 +12,8 @@ use crate::{
     store::ElectionSnapshot,
     supervisor::{
         Supervisor, Written,
+        primaries::{Occasion, RunningWrite},
         removal::LOST,
-        switchover::{Occasion, RunningWrite},
     },
 };
 use std::{collections::BTreeSet, time::Duration};

@@ -1,16 +1,13 @@
 //! Replaces the primary of a repository whose writes fail although its node is healthy.
 
-use super::{
-    Supervisor,
-    repositories::random,
-    switchover::{Occasion, RunningWrite},
-};
+use super::switchover::{Occasion, RunningWrite};
 use crate::{
     error::Error,
     rules::election::{
         FailedWrites, LeftPrimary, Primary, Target, WriteFailure, is_kept_by_silent_voters, successor_of_failing,
     },
     store::PrimaryChange,
+    supervisor::{Supervisor, repositories::random},
 };
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The planned change of one repository's primary.
 
-use super::{Supervisor, handover::HeldWrites};
+use super::handover::HeldWrites;
 use crate::{
     actors::{ElectorConfig, RunningWrites as _, commit, decision_id, proposal},
     error::Error,
@@ -13,6 +13,7 @@ use crate::{
         sidecar::{HandOver, hand_over},
     },
     store::{CasOutcome, Current, ElectionSnapshot, FailoverBatch, FailoverOutcome, Proposal, StoreError},
+    supervisor::Supervisor,
     telemetry,
 };
 use futures_util::future::{OptionFuture, join, join_all};
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 /// What a change of the primary does about a write that runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RunningWrite {
+pub(crate) enum RunningWrite {
     Ignore,
     /// Waits for it, and fails it if it takes too long.
     Await,
@@ -31,12 +32,12 @@ pub(super) enum RunningWrite {
 
 /// Why a primary is changed.
 #[derive(Clone, Copy)]
-pub(super) struct Occasion {
+pub(crate) struct Occasion {
     /// The reason in the history.
-    pub(super) why: &'static str,
-    pub(super) writes: RunningWrite,
+    pub(crate) why: &'static str,
+    pub(crate) writes: RunningWrite,
     /// Whether a sidecar has asked for it, by `rules::sidecar::hand_over`. It may give the same primary a new epoch.
-    pub(super) renews: bool,
+    pub(crate) renews: bool,
 }
 
 /// Pauses after a write changed the repository meanwhile.
@@ -74,7 +75,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         .await
     }
 
-    pub(super) async fn change_primary(
+    pub(crate) async fn change_primary(
         &self,
         mut read: ElectionSnapshot,
         to: &Storage,
@@ -189,6 +190,6 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 }
 
 /// A new id for a planned change.
-pub(super) fn new_decision() -> Result<DecisionId, Error> {
+pub(crate) fn new_decision() -> Result<DecisionId, Error> {
     decision_id(ElectorConfig::random_number())
 }

@@ -1,7 +1,6 @@
 //! What a planned change of a primary does at the primary's node: it holds new writes back, so that they wait instead of being applied and
 //! refused afterwards, and waits for the running ones.
 
-use super::node_list::NodeList;
 use crate::{
     actors::RunningWrites,
     rules::{
@@ -10,6 +9,7 @@ use crate::{
         failover::handover_delay,
         ids::{NodeId, RepositoryId, Storage},
     },
+    supervisor::node_list::NodeList,
     transport::Transport,
 };
 use futures_util::future::{BoxFuture, join_all};
@@ -50,16 +50,16 @@ enum Writes {
 
 /// Repositories whose new writes are held back.
 #[derive(Default)]
-pub(super) struct HeldWrites {
+pub(crate) struct HeldWrites {
     /// Those whose primary may change now.
-    pub(super) ended: Vec<Primary>,
+    pub(crate) ended: Vec<Primary>,
     /// Those of `ended` that have waited in vain: a change fails a write.
-    pub(super) overdue: Vec<Primary>,
+    pub(crate) overdue: Vec<Primary>,
     /// Those whose writes still run.
-    pub(super) running: Vec<Primary>,
+    pub(crate) running: Vec<Primary>,
 }
 
-pub(super) struct Handover<C> {
+pub(crate) struct Handover<C> {
     transport: Arc<dyn Transport<Connection = C>>,
     nodes: watch::Receiver<NodeList<C>>,
     /// Since when changes have waited. Lookups take turns with each other, and must share the limit.
@@ -67,13 +67,13 @@ pub(super) struct Handover<C> {
 }
 
 impl<C: Clone + Send + Sync + 'static> Handover<C> {
-    pub(super) fn new(transport: Arc<dyn Transport<Connection = C>>, nodes: watch::Receiver<NodeList<C>>) -> Self {
+    pub(crate) fn new(transport: Arc<dyn Transport<Connection = C>>, nodes: watch::Receiver<NodeList<C>>) -> Self {
         Self { transport, nodes, since: Mutex::default() }
     }
 
     /// Asks the node of these primaries to hold back new writes, and returns when the running ones of at least one repository have ended.
     /// `None`: the node holds nothing back.
-    pub(super) async fn hold(&self, primaries: Vec<Primary>) -> Option<HeldWrites> {
+    pub(crate) async fn hold(&self, primaries: Vec<Primary>) -> Option<HeldWrites> {
         let (first, others) = primaries.split_first()?;
         let connection = self.connection(first, &first.storage)?;
         // A node without a fence is asked only once.
@@ -96,7 +96,7 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
     }
 
     /// Returns when the running writes have ended, if the node says that. Unlike [`Handover::hold`] it never has reads held back.
-    pub(super) async fn drain(&self, primary: &Primary) {
+    pub(crate) async fn drain(&self, primary: &Primary) {
         let (Some(connection), began) = (self.connection(primary, &primary.storage), Instant::now()) else { return };
         while let Ok(Some(idle)) = timeout(RESPONSE, self.transport.drain_writes(&connection, primary, HOLD)).await {
             match handover_delay(idle, began.elapsed()) {
@@ -108,7 +108,7 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
 
     /// Tells the node which repositories were moved, and where to, so that it refuses their held writes at once. The other
     /// writes go on.
-    pub(super) async fn release(&self, held: Vec<Primary>, moved: &BTreeMap<RepositoryId, (Storage, Epoch)>) {
+    pub(crate) async fn release(&self, held: Vec<Primary>, moved: &BTreeMap<RepositoryId, (Storage, Epoch)>) {
         let release = async |old: Primary| {
             let Some(connection) = self.connection(&old, &old.storage) else { return };
             match old.repository.and_then(|repository| moved.get(&repository)) {
@@ -123,7 +123,7 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
     }
 
     /// Tells a replica of a new primary, for at most `limit`.
-    pub(super) async fn announce(&self, storage: &Storage, elected: &Primary, limit: Duration) {
+    pub(crate) async fn announce(&self, storage: &Storage, elected: &Primary, limit: Duration) {
         if let Some(connection) = self.connection(elected, storage) {
             let _ = timeout(limit, self.transport.announce(&connection, elected)).await;
         }

@@ -1,10 +1,6 @@
 //! Planned moves of many primaries: off a draining storage, and back to an even spread.
 
-use super::{
-    Supervisor,
-    repositories::random,
-    switchover::{RunningWrite, new_decision},
-};
+use super::switchover::{RunningWrite, new_decision};
 use crate::{
     actors::commit,
     config::ElectionStrategy,
@@ -20,6 +16,7 @@ use crate::{
         settings::{Profile, Settings},
     },
     store::{FailoverBatch, FailoverOutcome},
+    supervisor::{Supervisor, repositories::random},
 };
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep};
@@ -197,7 +194,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Makes these changes at the pace of [`Supervisor::balance`], where they are still allowed and fail no write. Returns `false` if a failover has
     /// interrupted that.
-    pub(super) async fn hand_over(&self, of: &VirtualStorage, handovers: Handovers) -> Result<bool, Error> {
+    pub(crate) async fn hand_over(&self, of: &VirtualStorage, handovers: Handovers) -> Result<bool, Error> {
         for (from, mut chosen) in handovers {
             let (from, mut limit) = (NodeId::new(of.clone(), from), BALANCE.0);
             while let Some(first) = chosen.keys().next() {
