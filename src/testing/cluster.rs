@@ -3,7 +3,7 @@
 use crate::config::{NodeConfig, VirtualStorageConfig};
 use std::{fmt::Display, str::FromStr};
 
-fn name<T: FromStr<Err: Display>>(text: &str) -> T {
+pub(super) fn name<T: FromStr<Err: Display>>(text: &str) -> T {
     text.parse().unwrap_or_else(|error| panic!("{error}"))
 }
 

@@ -1,8 +1,8 @@
 //! A stand-in for any actor, which keeps the messages it receives.
 
 use actix::prelude::*;
-use std::sync::Arc;
-use tokio::sync::watch;
+use std::{any::type_name, sync::Arc, time::Duration};
+use tokio::{sync::watch, time::timeout};
 
 /// An actor that keeps every message of one type. Typed, unlike actix's `Mocker`.
 #[derive(Debug)]
@@ -47,6 +47,15 @@ impl<M: Clone> Received<M> {
     #[must_use]
     pub fn last(&self) -> Option<M> {
         self.messages.borrow().last().cloned()
+    }
+    /// Waits until the latest message is as wanted, and returns it. Panics after a minute.
+    pub async fn until(&self, is_wanted: impl Fn(&M) -> bool) -> M {
+        let mut messages = self.messages.clone();
+        let arrived =
+            timeout(Duration::from_secs(60), messages.wait_for(|all| all.last().is_some_and(&is_wanted))).await;
+        let wanted = arrived.ok().and_then(|all| all.ok()?.last().cloned());
+        wanted
+            .unwrap_or_else(|| panic!("the wanted {} has not arrived; {} others have", type_name::<M>(), self.count()))
     }
     /// The number of messages.
     #[must_use]

@@ -1,7 +1,8 @@
-//! Helpers for tests, also for those of applications: mocks, a conformance suite for stores, and random histories.
+//! Helpers for tests, also for those of applications: single [`actors`], mocks, a conformance suite for stores, and random histories.
 //!
 //! Requires the feature `testing`. A failed check panics with a sentence that describes it.
 
+pub mod actors;
 #[doc(hidden)] // For quorate's own tests.
 pub mod cluster;
 pub mod histories;
