@@ -10,7 +10,6 @@ use quorate::{
     Config, Ports, Supervisor,
     config::{NodeConfig, VirtualStorageConfig},
     rules::{
-        cache::lookup::Freshness,
         election::{Fence, Incumbent},
         epoch::{Epoch, Era, FactsVersion, Generation, Given},
         health::recusal::RecusalReason,
@@ -151,7 +150,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let target = Target::Path(default()?, path);
         for _ in 0..3 {
             // Not from the cache, which would call the store less often.
-            println!("primary: {}", supervisor.lookup(&target, Freshness::Latest).await?.primary.storage);
+            println!("primary: {}", supervisor.route_latest(&target).await?.storage);
         }
         println!("three reads, one election: {:?}", store.calls);
         assert_eq!((store.calls("election_facts"), store.calls("primary_cas")), (3, 1));

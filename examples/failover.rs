@@ -1,30 +1,31 @@
-//! Three embedded supervisors fail over from a dead node, and refuse the write of the former primary: `cargo run --example failover`.
+//! An application's actor follows a failover, and the write of the former primary is refused: `cargo run --example failover`.
 //!
-//! Everything runs in this process, over real gRPC connections and one SQLite file. The storage nodes only serve health checks;
+//! Three supervisors run in this process, over real gRPC connections and one SQLite file. The storage nodes only serve health checks;
 //! `examples/blobs` is a node with data, and `quorate dev --story` plays failovers with processes under load.
 
 use actix::prelude::*;
 use quorate::{
     Config, Error, Supervisor,
     config::{NodeConfig, VirtualStorageConfig},
-    messages::consensus::ConsensusChanged,
-    rules::{
-        election::Target,
-        epoch::Epoch,
-        health::Verdict,
-        ids::{NodeId, Storage},
-        settings::Profile,
-    },
+    messages::{consensus::ConsensusChanged, election::GetPrimary},
+    rules::{election::Target, health::Verdict, ids::Storage, settings::Profile},
     store::NewRepository,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
-use tokio::{net::TcpListener, runtime::Runtime};
+use tokio::{
+    net::TcpListener,
+    runtime::Runtime,
+    sync::watch,
+    time::{sleep, timeout},
+};
 use tonic::transport::{Server, server::TcpIncoming};
 
 type Failure = Box<dyn std::error::Error>;
+
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A storage node on a runtime of its own. Shutting that down closes all its connections, as the death of a process does.
 fn start_node(storage: &Storage) -> Result<(Runtime, NodeConfig), Failure> {
@@ -36,21 +37,41 @@ fn start_node(storage: &Storage) -> Result<(Runtime, NodeConfig), Failure> {
     Ok((runtime, config))
 }
 
-/// An actor of the application that follows the verdicts about one node.
-struct Observer(NodeId, Option<Verdict>);
+/// An actor of the application. Whenever the consensus changes, it asks the elector for the primary of its repository.
+struct Follower {
+    elector: Recipient<GetPrimary>,
+    repository: Target,
+    primary: watch::Sender<Option<Storage>>,
+}
 
-impl Actor for Observer {
+impl Actor for Follower {
     type Context = Context<Self>;
 }
 
-impl Handler<ConsensusChanged> for Observer {
-    type Result = ();
+impl Handler<ConsensusChanged> for Follower {
+    /// One change at a time, so that no older primary replaces a newer one.
+    type Result = AtomicResponse<Self, ()>;
 
-    fn handle(&mut self, ConsensusChanged(consensus): ConsensusChanged, _: &mut Context<Self>) {
-        let verdict = consensus.verdict(&self.0);
-        if self.1.replace(verdict) != Some(verdict) {
-            println!("verdict: {} is {}", self.0.storage, verdict.as_str());
-        }
+    fn handle(&mut self, ConsensusChanged(consensus): ConsensusChanged, _: &mut Context<Self>) -> Self::Result {
+        let healthy = consensus.nodes.values().filter(|node| node.verdict == Verdict::Healthy).count();
+        let elector = self.elector.clone();
+        let lookup = GetPrimary::of(self.repository.clone());
+        let found = timeout(PATIENCE, async move {
+            loop {
+                match elector.send(lookup.clone()).await {
+                    Ok(Err(error)) if error.is_retryable() => sleep(Duration::from_millis(10)).await,
+                    reply => return Some(reply.ok()?.ok()?.storage.clone()),
+                }
+            }
+        });
+        AtomicResponse::new(Box::pin(found.into_actor(self).map(move |found, this, _| {
+            let primary = found.ok().flatten();
+            println!(
+                "actor: {healthy} nodes are healthy, and the primary is {}",
+                primary.as_ref().map_or("unknown", Storage::as_str)
+            );
+            this.primary.send_replace(primary);
+        })))
     }
 }
 
@@ -79,29 +100,33 @@ async fn fail_over(config: Config, nodes: &mut BTreeMap<Storage, Runtime>) -> Re
     s1.repository_create(&new).await?;
     let repository = Target::Path("default".parse()?, "tenant-7".parse()?);
 
-    // A write: look up the primary, send it the data under its epoch (left out here), and have the database acknowledge it.
-    let old = s1.await_primary(&repository, None, Duration::from_secs(30)).await?;
-    let epoch = old.epoch.ok_or("the primary has no epoch")?;
-    let generation = s1.acknowledge(&old, &replicas).await?;
-    println!("{} is primary under epoch {epoch}; a write is acknowledged as generation {generation}", old.storage);
+    let (primary, mut followed) = watch::channel(None);
+    let follower = Follower { elector: s2.elector(), repository: repository.clone(), primary }.start();
+    s2.subscribe(follower.recipient()).await?;
+    timeout(PATIENCE, followed.wait_for(Option::is_some)).await??;
 
-    let observer = Observer(NodeId::new(old.virtual_storage.clone(), old.storage.clone()), None).start();
-    s2.subscribe(observer.recipient()).await?;
+    // A write: look up the primary, send it the data under its epoch (left out here), and have the database acknowledge it.
+    let old = s1.route(&repository).await?;
+    let epoch = old.epoch.ok_or("the primary has no epoch")?;
+    let generation = s1.acknowledge_quorum(&old, &replicas).await?;
+    println!("{} is primary under epoch {epoch}; a write is acknowledged as generation {generation}", old.storage);
 
     println!("{} dies", old.storage);
     let died = Instant::now();
     nodes.remove(&old.storage).ok_or("the primary is no node")?.shutdown_background();
-    let later = Epoch::from_i64(epoch.to_i64() + 1)?;
-    let new = s2.await_primary(&repository, Some(later), Duration::from_secs(30)).await?;
+    timeout(PATIENCE, followed.wait_for(|now| now.as_ref().is_some_and(|now| *now != old.storage))).await??;
+    let new = s2.route(&repository).await?;
     println!("{} is primary after {:?}", new.storage, died.elapsed());
 
     // Fencing: a write that was still on its way to the old primary is never acknowledged, by any supervisor.
-    match s3.acknowledge(&old, &replicas).await {
+    match s3.acknowledge_quorum(&old, &replicas).await {
         Err(error @ Error::StaleEpoch(_)) => println!("a write under epoch {epoch} is refused: {error}"),
         other => return Err(format!("a write under the old epoch was not refused: {other:?}").into()),
     }
+    let alone = s3.acknowledge_quorum(&new, &[new.storage.clone()].into()).await;
+    println!("a write on {} alone is refused: {}", new.storage, alone.err().ok_or("one copy was enough")?);
     replicas.remove(&old.storage);
-    println!("a write on {} is acknowledged as generation {}", new.storage, s3.acknowledge(&new, &replicas).await?);
+    println!("a write on both is acknowledged as generation {}", s3.acknowledge_quorum(&new, &replicas).await?);
 
     for supervisor in [s1, s2, s3] {
         supervisor.stop().await;

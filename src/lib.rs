@@ -1,4 +1,4 @@
-//! quorate: an embeddable cluster supervisor. Several supervisors check the health of storage nodes, agree by quorum,
+//! quorate: a cluster supervisor of actix actors, to embed in your application. Several supervisors check the health of storage nodes, agree by quorum,
 //! and elect primaries with fencing epochs.
 //!
 //! ```text
@@ -11,14 +11,15 @@
 //!
 //! | for | see |
 //! |---|---|
-//! | asking for primaries and replicas | [`Supervisor`], or the trait [`Manager`], which tests can mock |
+//! | asking for primaries and replicas | [`Supervisor::route`], or the trait [`Manager`], which tests can mock |
+//! | doing so from your own actors | [`Supervisor::elector`], [`Supervisor::subscribe`], [`messages`] |
 //! | naming repositories and nodes | [`rules::election::Target`], [`rules::ids`] |
 //! | refusing stale writes in a storage node | [`fencing`] |
 //! | bringing outdated replicas up to date | [`replication`], and [`node`] for nodes that copy them |
 //! | a database of your own | [`store`], with the tests in [`testing::store_suite`] |
 //! | other connections to the nodes | [`transport`] |
 //! | an exporter of metrics | [`telemetry`] |
-//! | tests of your application | [`testing`]; [`actors`] and [`messages`] to send messages to single actors |
+//! | tests of your application | [`testing`]; [`testing::actors`] to send messages to single [`actors`] |
 //!
 //! ```no_run
 //! # use quorate::{Config, Supervisor, rules::{election::Target, settings::Profile}};
@@ -26,8 +27,10 @@
 //! let config = Config::load("quorate.toml")?;
 //! let supervisor = Supervisor::start(config).await?;
 //! let target = Target::Path("default".parse()?, "group/project.git".parse()?);
-//! let primary = supervisor.primary(&target).await?;
-//! println!("{} under {:?}", primary.storage, primary.epoch);
+//! let primary = supervisor.route(&target).await?;
+//! // Send a write over `primary.connection()`, and collect the storages that have applied it.
+//! let applied = ["g1".parse()?, "g2".parse()?].into();
+//! supervisor.acknowledge_quorum(&primary, &applied).await?;
 //! supervisor.stop().await;
 //! # Ok(())
 //! # }

@@ -41,7 +41,7 @@ impl PartialEq for ChildKey {
     }
 }
 
-/// To the guardian: start and end actors. Bound: one per reload.
+/// To the guardian: start and end actors. Bound: one per change of the nodes.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Change {
@@ -49,6 +49,16 @@ pub struct Change {
     pub add: Vec<ChildSpec>,
     /// Actors to end for good.
     pub remove: Vec<ChildKey>,
+}
+
+impl Change {
+    /// For senders that cannot wait. Changes arrive in their order.
+    pub(crate) fn send_to(self, guardian: &Recipient<Change>) {
+        if !self.add.is_empty() || !self.remove.is_empty() {
+            #[expect(clippy::disallowed_methods, reason = "nothing would make up for a lost one")]
+            guardian.do_send(self);
+        }
+    }
 }
 
 impl ChildSpec {

@@ -10,11 +10,8 @@
 //!                     HealthStore                     ElectionStore
 //! ```
 //!
-//! Five more work on the database: a [`ChangeFeedListener`] keeps the caches of up-to-date replicas ([`ReplicaCache`])
-//! and primaries ([`PrimaryCache`]) fresh, a `BulkFailover` moves the repositories of dead nodes to other primaries,
-//! a `StaleDatabaseDetector` detects a stale database, a `Journal` records the verdicts about nodes, and a `Replicator`
-//! brings outdated replicas up to date if the application [starts it](crate::Supervisor::start_replication). The
-//! `CallTerminator` ends calls to nodes that became unhealthy.
+//! All other background work is done by actors under the same guardian: `docs/concepts/actors.md` lists them. An application's
+//! actors use [`Supervisor::elector`](crate::Supervisor::elector) and [`Supervisor::subscribe`](crate::Supervisor::subscribe).
 //!
 //! Actors do not refer to each other. Each receives a [`Relay`] for every neighbour, which tests can replace and which
 //! stays valid when the neighbour is rebuilt. State that outlives an actor is in [`SharedState`]. Mailboxes are
@@ -30,10 +27,15 @@ mod guardian;
 mod health;
 mod journal;
 mod name_check;
+mod node_list;
+mod operation;
+mod placement;
 mod reconfigure;
 mod relay;
 mod replication;
 mod shared_state;
+mod sidecars;
+mod wake;
 
 pub use cache::change_feed::{ChangeFeedListener, ChangeFeedListenerConfig};
 pub use cache::primaries::{CacheConditions, PrimaryCache};
@@ -44,7 +46,7 @@ pub use election::{
     LocalElectorConfig, NodeNames, PerRepositoryElector, StaleDatabaseCell, VirtualStorageElector,
     VirtualStorageElectorConfig, VirtualStoragePrimaries,
 };
-pub(crate) use election::{RunningWrites, commit, decision_id, proposal};
+pub(crate) use election::{ElectorFront, RunningWrites, commit, decision_id, proposal};
 pub use failover::BulkFailoverProgress;
 pub(crate) use health::call_terminator::{CallTerminator, CallTerminatorConfig, Probes};
 pub(crate) use health::manager::works_in_rounds;
@@ -52,10 +54,14 @@ pub use health::manager::{HealthManager, HealthManagerConfig, WatchedNode};
 pub use health::node::{NodeActor, NodeSpec};
 pub use health::node_handle::{NodeEndpoint, NodeHandle};
 pub use health::notifier::{Notifier, SUBSCRIBERS_MAX, Subscribers};
+pub(crate) use node_list::NodeList;
+pub(crate) use operation::{Operation, operation};
+pub(crate) use placement::{Deleter, DeleterConfig, Mover, MoverConfig, Placement, StoredNodes};
 pub use relay::Relay;
 pub(crate) use replication::{NewPrimary, ReplicationState, Replicator, ReplicatorConfig, StartTransfer, Transfer};
 pub use replication::{NoNodeProtocol, ReplicationEvent, ReplicationFailure, ReplicationProgress, TransferError};
 pub use shared_state::{LocalView, NodeState, SharedState};
+pub(crate) use sidecars::{ControlConfig, ControlStream, SidecarWatcher, Sidecars};
 
 #[doc(hidden)]
 pub use crate::renamed::actors::*;

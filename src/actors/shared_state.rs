@@ -12,6 +12,7 @@ use crate::{
         },
         failover::Progress,
         health::{
+            Verdict,
             consensus::Consensus,
             error_tracker::Trips,
             evidence::Evidence,
@@ -208,6 +209,19 @@ impl SharedState {
             by_virtual_storage.entry(node.virtual_storage.clone()).or_default().push(node.storage.clone());
         }
         HealthyNodes(by_virtual_storage)
+    }
+    /// The nodes that the last published consensus has as healthy.
+    pub(crate) fn quorum_healthy(&self) -> BTreeSet<NodeId> {
+        let consensus = self.consensus.borrow().clone();
+        let known = consensus.iter().flat_map(|consensus| &consensus.nodes);
+        known.filter(|(_, known)| known.verdict == Verdict::Healthy).map(|(node, _)| node.clone()).collect()
+    }
+    /// The healthy nodes that this supervisor reaches, and that know nothing which the database has forgotten.
+    pub(super) fn compared_nodes(&self) -> BTreeSet<NodeId> {
+        let mut nodes = &self.quorum_healthy() & &**self.local.borrow();
+        let compared = self.comparison.borrow();
+        nodes.retain(|node| self.epoch_logs.of(node).is_none() || compared.nodes.contains_key(node));
+        nodes
     }
     /// The revision of the last published consensus.
     #[must_use]

@@ -15,11 +15,14 @@
 //! | [`consensus::ConsensusChanged`] | notifier | subscribers | - | the subscriber's mailbox; the last revision is retried |
 //! | [`election::GetPrimary`] | callers | elector | the primary or an error | 1,024 concurrent lookups |
 //! | [`election::GetShard`] | callers | elector | primary and secondaries of a virtual storage, or an error | 1,024 concurrent lookups |
+//! | `placement::{ReadNodes, MoveNow, DeleteNow}` | timers, changed records | stored nodes, mover, deleter | - | coalesced |
+//! | `sidecar::{NodesChanged, Heartbeat}` | a reload, a timer | sidecar watcher, control streams | - | coalesced |
+//! | `sidecar::Received` | a sidecar | its control stream | - | not read while 256 requests run |
 //! | [`control::Leave`] | supervisor | HealthManager | once its row is removed | once |
 //! | `control::GetRestarts` | callers | guardian | restarts by actor | mailbox |
 //!
 //! Two more messages carry the configuration of actors and are defined beside them:
-//! `actors::Reconfigure` (a reload, to a node or the HealthManager) and `actors::Change` (a reload, to the guardian), one each per reload.
+//! `actors::Reconfigure` (a reload, to a node or the HealthManager) and `actors::Change` (to the guardian), one each per change of the nodes.
 //!
 //! Asynchronous answers carry a number (probe, round, batch, incarnation, revision), so that outdated ones are ignored.
 
@@ -27,3 +30,5 @@ pub mod consensus;
 pub mod control;
 pub mod election;
 pub mod health;
+pub(crate) mod placement;
+pub(crate) mod sidecar;

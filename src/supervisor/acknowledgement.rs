@@ -4,7 +4,7 @@
 //! So if the database is later replaced by an older one, the replica is not taken for an up-to-date one
 //! (`rules::epoch::forgotten`). One record serves until the replica was up to date again.
 
-use super::Supervisor;
+use super::{Supervisor, write_groups::no_outcome};
 use crate::{
     error::Error,
     rules::{
@@ -46,6 +46,16 @@ impl Written {
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
+    /// Acknowledges a write that was made under `primary`, if a majority of the replicas has `applied` it, and returns the new generation.
+    /// Report success only after that. Replicas that are not named become outdated. Errors: those of [`Supervisor::acknowledge_all`].
+    pub async fn acknowledge_quorum(
+        &self,
+        primary: &Primary,
+        applied: &BTreeSet<Storage>,
+    ) -> Result<Generation, Error> {
+        self.acknowledge_all(&[Written::new(primary.clone(), applied.clone())]).await?.pop().ok_or_else(no_outcome)?
+    }
+
     /// Acknowledges several writes in one transaction, in their order, and returns the new generation of each or why it does not
     /// count. Unlike [`Supervisor::acknowledge`] it demands a number of copies, by default a majority, so that no write is lost
     /// with a minority of the nodes. It can be repeated after an error: a write that counts twice does no harm.
@@ -96,7 +106,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Acknowledges a write **however few replicas have it**: one copy is enough, and is lost with its node.
-    /// [`Supervisor::acknowledge_all`] demands a write quorum.
+    /// [`Supervisor::acknowledge_quorum`] demands a write quorum.
     ///
     /// Returns the new generation. The write was made under `primary`, and counts only after
     /// this returned. `acknowledged` are the storages that applied it, including the primary. Also takes a
@@ -133,7 +143,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let done = match fence {
             Some(fence) => {
                 let write = AppliedWrite::new(repository, fence.clone(), acknowledged.clone(), Copies::AtLeast(1));
-                self.store_writes(&[write]).await?.pop().unwrap_or(Err(Error::Contended))
+                self.store_writes(&[write]).await?.pop().ok_or_else(no_outcome)?
             }
             None => self.change(|| self.inner.store.write_acknowledge(repository, None, acknowledged)).await,
         };

@@ -6,7 +6,6 @@ use crate::{
     error::Error,
     rules::{
         election::ElectionFacts,
-        health::Verdict,
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
         inspection::{Placement, RepositoryGroup, RepositoryIndex, RepositoryState, StateCount},
     },
@@ -217,9 +216,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// The nodes that the quorum considers healthy.
     #[must_use]
     pub fn quorum_healthy(&self) -> BTreeSet<NodeId> {
-        let consensus = self.health_consensus();
-        let known = consensus.iter().flat_map(|consensus| &consensus.nodes);
-        known.filter(|(_, known)| known.verdict == Verdict::Healthy).map(|(node, _)| node.clone()).collect()
+        self.inner.shared.quorum_healthy()
     }
 
     /// Returns the next `limit` repositories whose state is wanted, in order of id. Each state is asked about once, and only

@@ -15,7 +15,6 @@ mod inspection;
 mod lookups;
 mod maintenance;
 mod new_replicas;
-mod node_list;
 mod open;
 mod placement;
 mod primaries;
@@ -47,7 +46,10 @@ pub use wiring::Ports;
 pub use write_quorum::WriteTargets;
 
 use crate::{
-    actors::{BulkFailoverProgress, Guardian, NodeHandle, PrimaryCache, Relay, ReplicaCache, SharedState},
+    actors::{
+        BulkFailoverProgress, Guardian, NodeHandle, NodeList, Placement, PrimaryCache, Relay, ReplicaCache,
+        SharedState, Sidecars,
+    },
     config::{Config, ConfigError},
     error::Error,
     manager::ConsistentStorages,
@@ -68,7 +70,6 @@ use crate::{
 };
 use actix::prelude::*;
 use lookups::Gate;
-use node_list::NodeList;
 use settings::{heartbeat_problem, load_or_seed_settings};
 use std::{
     collections::BTreeMap,
@@ -93,6 +94,33 @@ type DefaultConnection = ();
 ///
 /// Dropping the last clone ends the actors without deregistering: the votes expire after `voter_ttl`.
 /// [`Supervisor::stop`] removes the supervisor's row and votes at once.
+///
+/// # Find the primary
+///
+/// **Take [`route`](Self::route).** It returns the primary with its epoch and a connection, from the cache if possible, and holds an election
+/// that is due. An actor sends [`GetPrimary`] to [`elector`](Self::elector) instead. The others are for special cases:
+///
+/// | when | take |
+/// |---|---|
+/// | a write was refused for its epoch, so the cache may be behind | [`route_latest`](Self::route_latest) |
+/// | you would rather wait for a failover than retry | [`await_primary`](Self::await_primary) |
+/// | you need no connection | [`primary`](Self::primary) |
+/// | you need to know how old the result is | [`lookup`](Self::lookup) |
+/// | you cannot await, and a cache miss is acceptable | [`primary_now`](Self::primary_now) |
+///
+/// # Other tasks
+///
+/// | task | take |
+/// |---|---|
+/// | start and stop | `start`, or [`assemble`](Self::assemble) with your own store; [`reload`](Self::reload), [`stop`](Self::stop) |
+/// | write | [`write_quorum`](Self::write_quorum) names the replicas, and **[`acknowledge_quorum`](Self::acknowledge_quorum)** commits |
+/// | read from a replica | [`synced_node`](Self::synced_node) |
+/// | follow changes | [`subscribe`](Self::subscribe) for health, [`primary_changes`](Self::primary_changes) for primaries |
+/// | manage repositories | [`repository_create`](Self::repository_create), [`repositories`](Self::repositories), [`repository_erase`](Self::repository_erase) |
+/// | catch up and move replicas | [`start_replication`](Self::start_replication), then [`start_mover`](Self::start_mover) |
+/// | maintain nodes | [`drain`](Self::drain), [`switchover`](Self::switchover), [`add_node`](Self::add_node), [`decommission`](Self::decommission) |
+/// | inspect | [`cluster_status`](Self::cluster_status), [`repository`](Self::repository), [`what_if`](Self::what_if), [`placement_report`](Self::placement_report) |
+/// | recover | [`stale_database`](Self::stale_database), [`repair`](Self::repair), [`backup`](Self::backup), [`restore`](Self::restore) |
 pub struct Supervisor<C = DefaultConnection> {
     inner: Arc<Inner<C>>,
     storages: Arc<dyn ConsistentStorages>,
@@ -120,6 +148,8 @@ struct Inner<C> {
     tick: Relay<Tick>,
     leave: Relay<Leave>,
     elector: Relay<GetPrimary>,
+    /// The elector's address for applications.
+    front: Recipient<GetPrimary>,
     shards: Relay<GetShard>,
     subscribe: Relay<Subscribe>,
     meter: Meter,
@@ -134,8 +164,10 @@ struct Inner<C> {
     replications: replication::Replications<C>,
     write_groups: write_groups::WriteGroups,
     write_quorums: write_quorum::WriteQuorums,
-    sidecars: Arc<sidecars::Streams>,
-    placement: placement::Placement,
+    sidecars: Arc<Sidecars>,
+    check_permits: sidecars::CheckPermits,
+    placement: Arc<Placement>,
+    has_mover: AtomicBool,
     /// That of the actors. The connections to a node end with the runtime that opens them.
     runtime: tokio::runtime::Handle,
 }
@@ -228,10 +260,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         let read = || async { Ok(Self::stored_placement(ports.store.as_ref()).await?) };
         let records = retry::retry_while_unavailable(config.start_timeout, "answer", read).await?;
-        let supervisor = Self::around(Arc::new(wiring::start_actors(config, &records.nodes, ports, stored)?));
+        let supervisor = wiring::start_actors(config, records, ports, stored)?;
         let config = supervisor.config();
-        supervisor.follow_placement(records);
-        supervisor.keep_control_streams();
         let ready = tokio::select! {
             biased;
             () = cancelled => Err(Error::Stopped),
@@ -382,6 +412,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 _ = stopped.wait_for(|stopped| *stopped) => Error::Stopped,
             }
         }
+    }
+
+    /// The address at which an actor asks for primaries. The reply is that of [`Supervisor::lookup`]. It stays valid if the elector is
+    /// rebuilt after a panic, and does not keep the supervisor running: afterwards the reply is [`Error::Stopped`].
+    #[must_use]
+    pub fn elector(&self) -> Recipient<GetPrimary> {
+        self.inner.front.clone()
     }
 
     /// Sends every change of the consensus to `recipient`, beginning with the current one. Errors: [`Error::Busy`] with

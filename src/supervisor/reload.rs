@@ -16,7 +16,6 @@ use super::{
         nodes::{self, NodeEntry, OpenedNode},
     },
     heartbeat_problem,
-    node_list::NodeList,
 };
 use crate::{
     actors::NodeNames,
@@ -153,7 +152,7 @@ impl<C: Clone + Send + Sync + 'static> Inner<C> {
         }
         let removed: BTreeSet<NodeId> = previous.into_keys().collect();
         parts.names.send_replace(election::nodes_by_virtual_storage(&config));
-        self.nodes.send_replace(NodeList::new(&order, &parts.nodes));
+        self.nodes.send_replace(nodes::list(&order, &parts.nodes));
         self.config.send_replace(Arc::new(config));
         update.send(&self.guardian).await?;
         self.log_remaining_replicas(removed);

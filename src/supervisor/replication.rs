@@ -1,10 +1,10 @@
 //! Starts and stops replication, and records copies that were made otherwise.
 
-use super::{Supervisor, WeakSupervisor, node_list::NodeList, primaries::Handover};
+use super::{Supervisor, WeakSupervisor, primaries::Handover};
 use crate::{
     actors::{
-        Change, ChildSpec, ConfiguredNodes, ElectorConfig, NewPrimary, NodeHandle, Relay, ReplicationProgress,
-        ReplicationState, Replicator, ReplicatorConfig, StartTransfer, Transfer,
+        Change, ChildSpec, ConfiguredNodes, ElectorConfig, NewPrimary, NodeHandle, NodeList, Relay,
+        ReplicationProgress, ReplicationState, Replicator, ReplicatorConfig, StartTransfer, Transfer,
     },
     config::{ConfigError, Problem},
     error::Error,

@@ -99,7 +99,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// The configured storages without those that leave or are full, as long as `factor` remain.
     fn staying(&self, of: &VirtualStorage, factor: u32) -> BTreeSet<Storage> {
-        let (mut storages, leaving) = (self.configured(of), self.leaving());
+        let (mut storages, leaving) = (self.configured(of), self.inner.placement.leaving());
         let node = |storage: &Storage| NodeId::new(of.clone(), storage.clone());
         let leaves = |storage: &Storage| leaving.contains(&node(storage));
         let is_full = |storage: &Storage| factor > 0 && self.is_full(&node(storage));
@@ -114,7 +114,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// The storages that get a new replica only if no equal one is left: those that are down or leave.
     fn shunned(&self, of: &VirtualStorage) -> BTreeSet<Storage> {
-        let leaving = self.leaving().into_iter().filter(|node| node.virtual_storage == *of);
+        let leaving = self.inner.placement.leaving().into_iter().filter(|node| node.virtual_storage == *of);
         leaving.map(|node| node.storage).chain(self.down(of)).collect()
     }
 

@@ -1,7 +1,10 @@
-//! A handle for the supervisor's own tasks, which must not keep it running.
+//! A handle for the supervisor's own actors, which must not keep it running.
 
 use super::{Inner, Supervisor, cached_storages::CachedStorages, repositories::random};
-use crate::error::Error;
+use crate::{
+    actors::{Operation, operation},
+    error::Error,
+};
 use std::sync::{Arc, Weak};
 
 pub(super) struct WeakSupervisor<C>(Weak<Inner<C>>);
@@ -22,6 +25,18 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub(super) fn around(inner: Arc<Inner<C>>) -> Self {
         let storages = CachedStorages::new(inner.store.clone(), inner.synced.clone(), inner.request_timeout);
         Supervisor { inner, storages: Arc::new(storages), random: Arc::new(random) }
+    }
+
+    /// Hands an actor one of the supervisor's operations. It fails once the supervisor is dropped or superseded.
+    pub(super) fn operation<I: 'static, O>(
+        &self,
+        run: impl AsyncFn(Self, I) -> Result<O, Error> + Copy + Send + Sync + 'static,
+    ) -> Operation<I, O> {
+        let weak = self.downgrade();
+        operation(move |input| {
+            let supervisor = weak.upgrade().and_then(|supervisor| supervisor.ended().map_or(Ok(supervisor), Err));
+            async move { run(supervisor?, input).await }
+        })
     }
 
     pub(super) fn downgrade(&self) -> WeakSupervisor<C> {

@@ -1,7 +1,7 @@
 //! Creates the actors from a configuration and its ports, and connects them.
 
 use super::{
-    Inner,
+    Inner, Supervisor,
     catalog::Catalog,
     election::{self, ElectorParts},
     health::{
@@ -9,27 +9,28 @@ use super::{
         nodes::{self, NodeEntry, OpenedNode},
     },
     lookups::{Gate, WAITING_MAX},
-    node_list::NodeList,
-    placement::Placement,
     primaries::Handover,
     reload::Reloadable,
     replication::Replications,
+    sidecars::CheckPermits,
     write_groups::WriteGroups,
     write_quorum::WriteQuorums,
 };
 use crate::{
     actors::{
-        CacheConditions, ChangeFeedListener, ChangeFeedListenerConfig, ChildSpec, ConfiguredNodes, Guardian, Journal,
-        Notifier, PrimaryCache, Relay, ReplicaCache, SharedState, Subscribers, works_in_rounds,
+        CacheConditions, Change, ChangeFeedListener, ChangeFeedListenerConfig, ChildSpec, ConfiguredNodes,
+        ElectorFront, Guardian, Journal, Notifier, Placement, PrimaryCache, Relay, ReplicaCache, SharedState,
+        Subscribers, works_in_rounds,
     },
     config::{Config, ConfigError, Problem},
     error::Error,
+    messages::election::GetPrimary,
     rules::{
         cache::lookup::CacheTtls,
         health::voter::SettingsInForce,
         ids::{NodeId, SupervisorName},
     },
-    store::{Store, StoredSettings, placement::StoredNode},
+    store::{Store, StoredSettings, placement::PlacementRecords},
     telemetry::Meter,
     transport::Transport,
 };
@@ -68,11 +69,13 @@ impl<T> Ports<T> {
 /// Starts all actors. Starts nothing if an address or the name is invalid.
 pub(super) fn start_actors<T: Transport>(
     file: Config,
-    stored_nodes: &BTreeMap<NodeId, StoredNode>,
+    records: PlacementRecords,
     ports: Ports<T>,
     stored: StoredSettings,
-) -> Result<Inner<T::Connection>, Error> {
-    let (config, file, stored_nodes) = (file.with_nodes(stored_nodes), Arc::new(file), stored_nodes.clone());
+) -> Result<Supervisor<T::Connection>, Error> {
+    let stored_nodes = records.nodes.clone();
+    let config = file.with_nodes(&stored_nodes);
+    let file = Arc::new(file);
     let opened = nodes::open(&ports.transport, config.nodes())?;
     let meter = ports.meter;
     let name = supervisor_name(&config)?;
@@ -116,7 +119,7 @@ pub(super) fn start_actors<T: Transport>(
     let primaries = PrimaryCache::new(feed.entries as usize, trust, conditions);
     let names = watch::Sender::new(election::nodes_by_virtual_storage(&config));
     let transport: Arc<dyn Transport<Connection = T::Connection>> = Arc::new(ports.transport);
-    let node_list = watch::Sender::new(NodeList::new(&order, &running));
+    let node_list = watch::Sender::new(nodes::list(&order, &running));
     let handover = Arc::new(Handover::new(Arc::clone(&transport), node_list.subscribe()));
     let electing = ElectorParts {
         config: &config,
@@ -145,7 +148,11 @@ pub(super) fn start_actors<T: Transport>(
         };
         children.push(ChildSpec::new("change feed", move || ChangeFeedListener::new(listener.clone()), |_| {}));
     }
-    Ok(Inner {
+
+    let front = Context::<ElectorFront>::new();
+    let supervisor = Supervisor::around(Arc::new(Inner {
+        placement: Placement::new(Arc::clone(&shared), ports.store.clone(), config.request_timeout, records),
+        front: front.address().recipient(),
         name,
         request_timeout: config.request_timeout,
         store: ports.store,
@@ -175,9 +182,23 @@ pub(super) fn start_actors<T: Transport>(
         write_groups: WriteGroups::default(),
         write_quorums: WriteQuorums::default(),
         sidecars: Arc::default(),
-        placement: Placement::default(),
+        check_permits: CheckPermits::default(),
+        has_mover: AtomicBool::new(false),
         runtime: tokio::runtime::Handle::current(),
-    })
+    }));
+
+    // These actors call the supervisor's operations, so they come after it.
+    let lookup =
+        supervisor.operation(async |this, GetPrimary { target, freshness }| this.lookup(&target, freshness).await);
+    front.run(ElectorFront(lookup));
+    supervisor.start_children(supervisor.stored_nodes().into_iter().chain([supervisor.sidecar_watcher()]).collect());
+    Ok(supervisor)
+}
+
+impl<C> Supervisor<C> {
+    pub(super) fn start_children(&self, add: Vec<ChildSpec>) {
+        Change { add, remove: Vec::new() }.send_to(&self.inner.guardian.clone().recipient());
+    }
 }
 
 /// The configured name, or `host:listen` as in Praefect.

@@ -93,13 +93,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             loop {
                 let turn = tokio::select! {
                     biased;
-                    done = &mut answered => return done.unwrap_or(Err(Error::Contended)),
+                    done = &mut answered => return done.unwrap_or_else(|_| Err(no_outcome())),
                     turn = Arc::clone(&groups.turn).lock_owned() => turn,
                 };
                 if turn.is_empty() {
                     // These writes are in a transaction that takes longer than its turn.
                     drop(turn);
-                    return answered.await.unwrap_or(Err(Error::Contended));
+                    return answered.await.unwrap_or_else(|_| Err(no_outcome()));
                 }
                 // A task of its own: the others get their answers even if this caller goes away.
                 drop(tokio::spawn(self.clone().store_group(turn)));
@@ -162,6 +162,12 @@ fn result(outcome: Outcome<WriteResult>) -> Result<Acknowledged, Error> {
         Outcome::EraChanged | Outcome::Done(WriteResult::Locked) => Err(Error::Contended),
         Outcome::Refused(why) => Err(Error::Refused(why)),
     }
+}
+
+/// The error of a write whose transaction has panicked or was cancelled, or for which the store has returned nothing.
+pub(super) fn no_outcome() -> Error {
+    let what = "the transaction has ended without an outcome for this write";
+    StoreError::with_source(StoreOp::WritesAcknowledge, StoreErrorKind::Other, what).into()
 }
 
 /// The error of a whole transaction, for each of its writes.

@@ -24,6 +24,7 @@ mod name_resolution;
 mod nodes;
 mod notifier;
 mod outages;
+mod panics;
 mod placement;
 mod planned_changes;
 mod recusal;

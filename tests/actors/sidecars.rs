@@ -190,9 +190,10 @@ async fn a_control_stream_is_opened_again_after_a_panic_in_a_request() {
     let acknowledge = RequestKind::Acknowledge(["g1", "g2"].map(storage).into(), None);
     let (sidecar, link) = (Sidecar::asking_for(&world, acknowledge).await, Arc::new(PanicsOnce::default()));
     let ports = Ports::new(Arc::new(world.store.over(link.clone())), sidecar.clone());
-    let _one = Supervisor::assemble(world.config("s1"), ports).await.unwrap();
+    let one = Supervisor::assemble(world.config("s1"), ports).await.unwrap();
     wait::until("the request is carried out", LIMIT, || sidecar.was_served()).await;
     assert!(link.0.load(Ordering::Relaxed));
+    assert_eq!(one.restarts().await["control stream v/g1"], 1);
 }
 
 #[actix::test]

@@ -86,6 +86,15 @@ const HANDED_IN: &[&str] = &[
     "actors::replication::status",
     "actors::replication::transfer",
     "actors::name_check",
+    "actors::guardian::Change",
+    "actors::guardian::ChildKey",
+    "actors::guardian::ChildSpec",
+    "actors::health::node_handle",
+    "actors::node_list",
+    "actors::operation",
+    "actors::placement::state",
+    "actors::sidecars::table",
+    "actors::wake",
 ];
 
 /// The modules that may use each dependency. Every dependency needs a row; `""` means all modules.

@@ -12,6 +12,7 @@
 //! strategies was rejected: only the last two share their code.
 
 pub(super) mod common;
+mod front;
 mod known;
 mod local;
 mod per_repository;
@@ -19,6 +20,7 @@ mod virtual_storage;
 
 pub use common::{ConfiguredNodes, NodeNames, StaleDatabaseCell};
 pub(crate) use common::{commit, decision_id, proposal};
+pub(crate) use front::ElectorFront;
 pub use known::VirtualStoragePrimaries;
 pub use local::{FixedElector, FixedElectorConfig, InMemoryElector, LocalElector, LocalElectorConfig};
 pub(crate) use per_repository::RunningWrites;

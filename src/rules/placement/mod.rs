@@ -5,30 +5,41 @@
 //! | `plan` | which replicas move, and why |
 //! | `room` | whether a disk has room for a replica |
 //! | `step` | what happens next in one move |
+//! | `schedule` | when the mover takes a `survey`, plans, and makes which steps |
 //! | `throttle` | when the next move may start |
 //! | `settings` | what operators can change, and whether dead nodes are rebuilt now |
 
 mod plan;
 mod room;
+#[cfg(feature = "runtime")]
+pub(crate) mod schedule;
+#[cfg(all(test, feature = "runtime"))]
+mod schedule_tests;
 mod settings;
 mod step;
+#[cfg(feature = "runtime")]
+mod survey;
 mod throttle;
 
 #[doc(hidden)]
 pub use plan::{Goal, PlacementFacts, plan};
 pub use plan::{Handovers, Obstacle, Plan, Unplaced};
-#[cfg(feature = "runtime")]
-pub(crate) use room::Arrivals;
 pub use settings::{PlacementSettings, RebuildHalt};
 pub use step::Delay;
 #[doc(hidden)]
 pub use step::{MovingRepository, Stage, Step, StoredMove, next_step};
+#[cfg(feature = "runtime")]
+pub(crate) use survey::Survey;
 #[doc(hidden)]
 pub use throttle::Throttle;
 
 use super::ids::{RepositoryId, Storage, Zone};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// Maximum number of moves that have started. One read returns them all.
+#[doc(hidden)]
+pub const STARTED_MAX: u32 = 2_500;
 
 /// Why a replica moves. The most urgent sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

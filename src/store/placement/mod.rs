@@ -6,6 +6,8 @@
 pub(super) mod commit_rules;
 pub(super) mod documents;
 
+pub use crate::rules::placement::STARTED_MAX;
+
 use super::{Answer, Deleted, Outcome};
 use crate::rules::{
     election::Fence,
@@ -21,8 +23,6 @@ use std::{
 
 /// How long the mover's lease lasts without renewal.
 pub const MOVER_LEASE: Duration = Duration::from_secs(5);
-/// Maximum number of started moves that one read returns.
-pub const STARTED_MAX: u32 = 2_500;
 
 /// Nodes, moves and deletions. It may change with any version.
 pub trait PlacementStore: Send + Sync {

@@ -2,13 +2,17 @@
 
 use super::actors::{HealthActors, NodeSource};
 use crate::{
-    actors::{NodeEndpoint, NodeHandle, SharedState},
+    actors::{NodeEndpoint, NodeHandle, NodeList, SharedState},
     config::{Config, ConfigError, NodeConfig, Problem},
     rules::ids::NodeId,
     telemetry,
     transport::{Link, NodeAddress, Transport},
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::sync::watch;
 
 /// A node with a parsed address and an open link.
@@ -102,4 +106,9 @@ impl<C: Clone> NodeEntry<C> {
 /// Time for a requested probe: two probes, because hard evidence is confirmed, and a second for rebuilding the actor.
 fn check_limit(config: &Config) -> Duration {
     config.health.timeout.saturating_mul(2).saturating_add(Duration::from_secs(1))
+}
+
+/// The running nodes of `order`, in this order.
+pub(crate) fn list<C: Clone>(order: &[NodeId], running: &BTreeMap<NodeId, NodeEntry<C>>) -> NodeList<C> {
+    NodeList::new(order.iter().filter_map(|node| running.get(node)).map(|entry| entry.handle.clone()).collect())
 }

@@ -1,4 +1,4 @@
-//! Has nodes delete the data of replicas that have moved away, and of erased repositories.
+//! Erases repositories, and makes the deleter's calls to nodes.
 //!
 //! A call to delete can arrive late, as from a supervisor that was frozen. So a storage gets the same repository again only under a later
 //! epoch than that of the call, which its fence then refuses.
@@ -10,7 +10,7 @@ use crate::{
     rules::{
         election::{Primary, Target},
         epoch::forgotten::tombstone,
-        ids::{NodeId, RelativePath, RepositoryId, Storage, VirtualStorage},
+        ids::{RelativePath, RepositoryId, Storage, VirtualStorage},
         sidecar::Claim,
     },
     store::{Deleted, placement::Deletion},
@@ -18,20 +18,11 @@ use crate::{
         primaries::{Occasion, RunningWrite},
         removal::WRITES_STOP,
     },
-    support::causes::Causes,
-    telemetry,
 };
-use futures_util::{FutureExt as _, future::join_all};
-use std::{collections::BTreeSet, panic::AssertUnwindSafe, time::Duration};
-use tokio::time::{sleep, timeout};
+use std::time::Duration;
 
 /// The time for which routers may still send calls to a replica.
 pub(super) const DELETION_DELAY: Duration = WRITES_STOP;
-/// Maximum time of one attempt. The node goes on after it, and the next attempt waits for that.
-const ATTEMPT_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of deletions that a supervisor runs at a time.
-const BATCH: u32 = 64;
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The primary that node libraries are told for an erased repository: none of them deletes as a primary.
 const NOBODY: &str = "(erased)";
 
@@ -104,55 +95,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if self.within(store.deletion_cancel(repository, storage)).await? { Ok(()) } else { Err(Error::Contended) }
     }
 
-    /// Runs until the supervisor is dropped. The database hands each deletion to one supervisor at a time.
-    pub(super) fn delete_data(&self) -> impl Future<Output = ()> + Send + use<C> {
-        let weak = self.downgrade();
-        async move {
-            while let Ok(supervisor) = weak.upgrade() {
-                let deleted = AssertUnwindSafe(supervisor.delete_next()).catch_unwind().await;
-                drop(supervisor);
-                if !deleted.is_ok_and(|deleted| deleted.inspect_err(telemetry::placement_failed).unwrap_or(false)) {
-                    sleep(POLL_INTERVAL).await;
-                }
-            }
-        }
-    }
-
-    /// The healthy nodes that this supervisor reaches, and that know nothing which the database has forgotten.
-    fn compared_nodes(&self) -> BTreeSet<NodeId> {
-        let (shared, mut nodes) = (&self.inner.shared, self.quorum_healthy());
-        let (local, compared) = (shared.local.borrow().clone(), shared.comparison.borrow());
-        nodes.retain(|node| {
-            local.contains(node) && (shared.epoch_logs.of(node).is_none() || compared.nodes.contains_key(node))
-        });
-        nodes
-    }
-
-    /// Returns whether more may be due.
-    async fn delete_next(&self) -> Result<bool, Error> {
-        let waiting: Vec<NodeId> = self.inner.placement.records.borrow().deletions.keys().cloned().collect();
-        if waiting.is_empty() || !self.may_move() {
-            return Ok(false);
-        }
-        let (store, nodes) = (self.placement_store()?, self.compared_nodes());
-        if !waiting.iter().any(|node| nodes.contains(node)) {
-            return Ok(false);
-        }
-        let mut taken = self.within(store.deletions_take(&nodes, BATCH, ATTEMPT_MAX)).await?;
-        if taken.is_empty() {
-            return Ok(false);
-        }
-        let attempt = async |one: &mut Deletion| {
-            let deleted = timeout(ATTEMPT_MAX, self.delete(one)).await;
-            let deleted = deleted.unwrap_or_else(|_| Err(format!("no response within {ATTEMPT_MAX:?}").into()));
-            one.error = deleted.err().map(|error| Causes(error.as_ref()).to_string());
-        };
-        join_all(taken.iter_mut().map(attempt)).await;
-        self.within(store.deletions_end(&taken)).await?;
-        Ok(taken.iter().any(|one| one.error.is_none()))
-    }
-
-    async fn delete(
+    pub(super) async fn delete(
         &self,
         Deletion { repository, node, relative_path, replica_path, epoch, primary, .. }: &Deletion,
     ) -> Result<(), TransferError> {

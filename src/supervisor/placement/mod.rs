@@ -2,41 +2,38 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `nodes` | adds, decommissions and removes nodes, and follows what other supervisors do to them |
+//! | `nodes` | adds, decommissions and removes nodes |
 //! | `admission` | whether a sidecar may add itself |
 //! | `planning` | collects the facts for a plan, and stores its moves |
-//! | `mover` | the task that plans for dead and leaving nodes, and makes the steps of all moves |
-//! | `deletions` | the task that has nodes delete data |
+//! | `steps` | the operations of the mover: its plans, and the steps of moves |
+//! | `deletions` | erases repositories, and has a node delete data |
 //! | `report` | what operators see |
 
 mod admission;
 mod deletions;
-mod mover;
 mod nodes;
 mod planning;
 mod report;
+mod steps;
 
 pub use nodes::with_stored_nodes;
 pub use report::{MoveProgress, MoveState, NodeUsage, PlacementReport};
 
 use super::Supervisor;
 use crate::{
+    actors::{ChildSpec, Deleter, DeleterConfig, Mover, MoverConfig, StoredNodes},
     config::{ConfigError, ElectionStrategy, Problem},
     error::Error,
     rules::{
-        health::Verdict,
         ids::{NodeId, VirtualStorage},
-        placement::{NodeCondition, NodeConditions, PlacementSettings, Plan},
+        placement::{MoveReason, NodeCondition, NodeConditions, PlacementSettings, Survey, schedule::Outlook},
     },
     store::placement::{NodeState, PlacementRecords, PlacementStore},
+    support::causes::Causes,
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::AtomicBool,
-};
-use tokio::{
-    sync::{Mutex, watch},
-    time::Instant,
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
 };
 
 /// Why a change of placement was not made.
@@ -51,40 +48,50 @@ pub enum PlacementError {
     Failed(#[from] Error),
 }
 
-/// What this supervisor knows about placement.
-#[derive(Default)]
-pub(super) struct Placement {
-    /// As last read.
-    records: watch::Sender<PlacementRecords>,
-    /// Locked from a read until it is applied, so that no older one follows.
-    reading: Mutex<()>,
-    /// Since when this supervisor has had each node as unhealthy. A restart begins the rebuild delay again.
-    down_since: watch::Sender<BTreeMap<NodeId, Instant>>,
-    /// This supervisor's last plans, without their moves.
-    unplaced: watch::Sender<BTreeMap<VirtualStorage, Plan>>,
-    has_mover: AtomicBool,
-}
-
-/// The facts of placement beside the repositories, from one moment.
-struct Survey {
-    records: PlacementRecords,
-    is_paused: bool,
-    nodes: BTreeMap<VirtualStorage, NodeConditions>,
-}
-
 impl Survey {
-    fn each(&self) -> impl Iterator<Item = (NodeId, &NodeCondition)> {
-        self.nodes.iter().flat_map(|(of, nodes)| {
-            nodes.iter().map(|(storage, node)| (NodeId::new(of.clone(), storage.clone()), node))
-        })
-    }
-
     fn of(&self, virtual_storage: &VirtualStorage) -> Result<&NodeConditions, Error> {
         self.nodes.get(virtual_storage).ok_or_else(|| Error::VirtualStorageNotFound(virtual_storage.clone()))
     }
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
+    /// Starts to move replicas and to delete their old data, until the supervisor ends: for dead and decommissioned nodes, for a
+    /// rebalancing, and as [`Supervisor::start_moves`] has stored it. Start it on every supervisor, after
+    /// [`Supervisor::start_replication`], whose transfer copies and deletes. A second call does nothing.
+    ///
+    /// Errors: [`Error::Unsupported`] in profile `praefect`, without a primary for each repository, and for a store of your own.
+    pub fn start_mover(&self) -> Result<(), Error> {
+        self.placement_store()?;
+        if self.inner.has_mover.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mover = MoverConfig {
+            name: self.inner.name.clone(),
+            placement: Arc::clone(&self.inner.placement),
+            survey: self.operation(async |this, ()| this.survey().await),
+            plan: self.operation(async |this, order| this.replan(order).await),
+            advance: self.operation(async |this, steps| this.advance_moves(steps).await),
+        };
+        let delete = self.operation(async |this, deletion| {
+            Ok(this.delete(&deletion).await.err().map(|error| Causes(error.as_ref()).to_string()))
+        });
+        let deleter = DeleterConfig { placement: Arc::clone(&self.inner.placement), delete };
+        self.start_children(vec![
+            ChildSpec::new("mover", move || Mover::new(mover.clone()), |_| {}),
+            ChildSpec::new("deleter", move || Deleter::new(deleter.clone()), |_| {}),
+        ]);
+        Ok(())
+    }
+
+    /// `None` where replicas do not move.
+    pub(super) fn stored_nodes(&self) -> Option<ChildSpec> {
+        self.placement_store().ok()?;
+        let placement = Arc::clone(&self.inner.placement);
+        self.inner.meter.placement(&placement.records.borrow().moves, 0);
+        let read = self.operation(async |this, ()| this.read_placement().await.map(drop));
+        Some(ChildSpec::new("stored nodes", move || StoredNodes::new(placement.clone(), read.clone()), |_| {}))
+    }
+
     /// The settings of placement, as last read.
     #[must_use]
     pub fn placement_settings(&self) -> PlacementSettings {
@@ -119,32 +126,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 "replicas move only with `failover.election_strategy = \"per_repository\"`",
             ));
         }
-        self.inner.store.placement_store().ok_or(Error::Unsupported("this store does not move replicas"))
-    }
-
-    /// Whether this supervisor can trust its view and its database.
-    fn may_move(&self) -> bool {
-        let is_ready = !*self.inner.shared.is_starting.borrow() && self.voter().is_some() && self.recused().is_none();
-        is_ready && self.stale_database().is_none() && self.database_error().is_none()
-    }
-
-    /// The nodes that have been down for longer than the rebuild delay.
-    fn overdue(&self) -> BTreeSet<NodeId> {
-        let (delay, down) = (self.placement_settings().rebuild_delay, self.inner.placement.down_since.borrow());
-        let overdue = down.iter().filter(|(_, since)| since.elapsed() >= delay).map(|(node, _)| node.clone());
-        // The times follow a verdict a moment later.
-        &overdue.collect::<BTreeSet<_>>() - &self.quorum_healthy()
-    }
-
-    /// The nodes that get no new repositories.
-    pub(super) fn leaving(&self) -> BTreeSet<NodeId> {
-        let records = self.inner.placement.records.borrow();
-        records
-            .nodes
-            .iter()
-            .filter(|(_, stored)| stored.state == NodeState::Leaving)
-            .map(|(node, _)| node.clone())
-            .collect()
+        self.inner.placement.store()
     }
 
     pub(super) fn is_removed(&self, node: &NodeId) -> bool {
@@ -158,12 +140,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     async fn survey(&self) -> Result<Survey, Error> {
-        self.placement_store()?;
-        let records = self.read_placement().await?;
+        self.survey_with(&self.read_placement().await?).await
+    }
+
+    async fn survey_with(&self, records: &PlacementRecords) -> Result<Survey, Error> {
         let storages = self.within(self.inspection()?.cluster_details()).await?.storages;
         let (is_paused, labels) =
             (self.maintenance().await?.pause.is_some(), self.within(self.operation_store()?.labels()).await?);
-        let (consensus, overdue, leaving) = (self.health_consensus(), self.overdue(), self.leaving());
+        let Outlook { healthy, overdue, leaving, .. } = self.inner.placement.outlook();
         let mut nodes = BTreeMap::<_, NodeConditions>::new();
         let config = self.config();
         let left =
@@ -174,8 +158,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             let condition = NodeCondition {
                 zone: labels.zones.get(&node).cloned(),
                 is_configured,
-                is_up: is_configured
-                    && consensus.as_ref().is_some_and(|known| known.verdict(&node) == Verdict::Healthy),
+                is_up: is_configured && healthy.contains(&node),
                 is_silent: self.inner.sidecars.failure(&node).is_some(),
                 is_draining: attributes.draining,
                 priority: u32::try_from(attributes.priority).unwrap_or(0),
@@ -186,6 +169,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             };
             nodes.entry(node.virtual_storage).or_default().insert(node.storage, condition);
         }
-        Ok(Survey { records, is_paused, nodes })
+        let is_requested = |reason| matches!(reason, MoveReason::Operator | MoveReason::Factor);
+        Ok(Survey {
+            settings: records.settings.clone(),
+            is_paused,
+            nodes,
+            is_leased_elsewhere: records.mover.as_ref().is_some_and(|name| name != self.inner.name.as_str()),
+            waiting: records.moves.iter().filter(|count| !count.has_started).map(|count| count.reason).collect(),
+            has_requested_moves: records.moves.iter().any(|count| is_requested(count.reason)),
+        })
     }
 }

@@ -6,7 +6,6 @@ use crate::{
     error::Error,
     rules::{
         address::NodeAddress,
-        health::Verdict,
         ids::{NodeId, RepositoryId, Zone},
         labels::LabelChange,
         placement::{MoveReason, PlacementSettings},
@@ -19,13 +18,7 @@ use crate::{
     supervisor::health::nodes,
     telemetry,
 };
-use std::{collections::BTreeMap, pin::pin, time::Duration};
-use tokio::time::{Instant, sleep_until};
-
-/// Interval between two reads of the stored nodes. A change raises the revision of the settings, and is read at once.
-const READ_INTERVAL: Duration = Duration::from_secs(10);
-/// The same after a read has failed.
-const RETRY: Duration = Duration::from_secs(1);
+use std::collections::BTreeMap;
 
 /// A configuration with the nodes that are stored in a database, as a supervisor would use it.
 pub async fn with_stored_nodes(store: &dyn Store, config: &Config) -> Result<Config, StoreError> {
@@ -101,7 +94,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             self.within(store.inventory_record(node, &Inventory::RETURNED, RepositoryId(0))).await?;
         }
         if is_changed {
-            let is_leaving = self.leaving().contains(node) && self.node(node).is_some();
+            let is_leaving = self.inner.placement.leaving().contains(node) && self.node(node).is_some();
             let state = if is_leaving { NodeState::Leaving } else { NodeState::Active };
             self.store_node(node, &StoredNode { address: Some(address.to_owned()), state }).await?;
         }
@@ -119,7 +112,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub async fn cancel_decommission(&self, node: &NodeId) -> Result<(), Error> {
         let store = self.placement_store()?;
         self.read_placement().await?;
-        if self.leaving().contains(node) {
+        if self.inner.placement.leaving().contains(node) {
             self.set_state(node, NodeState::Active).await?;
         }
         self.within(store.moves_cancel(&[MoveReason::Decommission], Some(node), true)).await.map(drop)
@@ -192,52 +185,5 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             .placement(&records.moves, placement.unplaced.borrow().values().map(|plan| plan.unplaced).sum());
         placement.records.send_if_modified(|known| std::mem::replace(known, records.clone()) != records);
         Ok(records)
-    }
-
-    /// Keeps the records, and the time that nodes have been down, up to date until the supervisor ends.
-    pub(in crate::supervisor) fn follow_placement(&self, records: PlacementRecords) {
-        self.inner.placement.records.send_replace(records);
-        if self.placement_store().is_err() {
-            return;
-        }
-        self.inner.meter.placement(&self.inner.placement.records.borrow().moves, 0);
-        let (weak, ended, mut consensus) = (self.downgrade(), self.until_ended(), self.consensus());
-        let (mut settings, down_since) =
-            (self.inner.shared.settings.subscribe(), self.inner.placement.down_since.clone());
-        let read = async move {
-            let mut pause = READ_INTERVAL;
-            loop {
-                let revision = settings.borrow().revision;
-                tokio::select! {
-                    biased;
-                    Ok(_) = settings.wait_for(|now| now.revision != revision) => {}
-                    () = sleep_until(Instant::now() + pause) => {}
-                }
-                // A revision that arrives during the read needs another one.
-                loop {
-                    let (revision, Ok(supervisor)) = (settings.borrow().revision, weak.upgrade()) else { return };
-                    pause = if supervisor.read_placement().await.is_ok() { READ_INTERVAL } else { RETRY };
-                    if settings.borrow().revision == revision {
-                        break;
-                    }
-                }
-            }
-        };
-        let watch = async move {
-            while consensus.changed().await.is_ok() {
-                let Some(known) = consensus.borrow_and_update().clone() else { continue };
-                down_since.send_modify(|down| {
-                    let before = std::mem::take(down);
-                    let unhealthy = known.nodes.iter().filter(|(_, known)| known.verdict == Verdict::Unhealthy);
-                    down.extend(
-                        unhealthy
-                            .map(|(node, _)| (node.clone(), before.get(node).copied().unwrap_or_else(Instant::now))),
-                    );
-                });
-            }
-        };
-        tokio::spawn(async move {
-            futures_util::future::select(pin!(ended), pin!(futures_util::future::join(read, watch))).await;
-        });
     }
 }

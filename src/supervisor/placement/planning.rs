@@ -126,7 +126,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             age: Duration::ZERO,
             repository: Some(MovingRepository { relative_path, generation: None, fence: None, up_to_date, assigned }),
         };
-        let step = next_step(&stored, nodes, survey.records.settings.watermark);
+        let step = next_step(&stored, nodes, survey.settings.watermark);
         if let Step::Wait(why) = step {
             return refused(why.to_string());
         }
@@ -164,7 +164,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         of: &VirtualStorage,
         wanted: Wanted,
     ) -> Result<(Plan, Option<Error>), Error> {
-        let (nodes, watermark) = (survey.of(of)?.clone(), survey.records.settings.watermark);
+        let (nodes, watermark) = (survey.of(of)?.clone(), survey.settings.watermark);
         let (sizes, unmeasured) =
             self.sizes(of).await.map_or_else(|error| (BTreeMap::new(), Some(error)), |sizes| (sizes, None));
         // Before the repositories, so that a move which ends in between is not missing from both.

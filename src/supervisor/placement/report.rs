@@ -1,6 +1,6 @@
 //! What moves, why, how far, and what is stuck; and what each node holds.
 
-use super::{Supervisor, mover::step_of};
+use super::Supervisor;
 use crate::{
     error::Error,
     rules::{
@@ -100,12 +100,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns what moves, and what each node holds. Costs as much as [`Supervisor::repository_states`]. Errors: [`Error::Unsupported`]
     /// where replicas do not move, and those of the database.
     pub async fn placement_report(&self) -> Result<PlacementReport, Error> {
-        let (store, leaving) = (self.placement_store()?, self.leaving());
+        let (store, leaving) = (self.placement_store()?, self.inner.placement.leaving());
         let all: BTreeSet<NodeId> = self.config().nodes().map(|(node, _)| node).chain(leaving).collect();
         // Before the deletions are read, so that a replica which becomes one is not missing from both.
         let mut held = self.with_index(move |index| held(index.in_use(), &all)).await?;
-        let survey = self.survey().await?;
-        let (records, mut nodes) = (&survey.records, Vec::new());
+        let records = self.read_placement().await?;
+        let survey = self.survey_with(&records).await?;
+        let mut nodes = Vec::new();
         for (node, condition) in survey.each() {
             // It was added just now.
             let (replicas, primaries) = held.remove(&node).ok_or(Error::Contended)?;
@@ -115,7 +116,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         let progress = |one: StoredMove| {
             let usual = if one.stage == Stage::Waiting { MoveState::Queued } else { MoveState::Finishing };
-            let state = match step_of(&one, &survey) {
+            let state = match survey.step_of(&one) {
                 Step::Wait(why) => MoveState::Delayed(why),
                 Step::HandOver(_) => MoveState::HandingOver,
                 Step::Start(_)

@@ -2,14 +2,13 @@
 //! refused afterwards, and waits for the running ones.
 
 use crate::{
-    actors::RunningWrites,
+    actors::{NodeList, RunningWrites},
     rules::{
         election::Primary,
         epoch::Epoch,
         failover::handover_delay,
         ids::{NodeId, RepositoryId, Storage},
     },
-    supervisor::node_list::NodeList,
     transport::Transport,
 };
 use futures_util::future::{BoxFuture, join_all};

@@ -17,7 +17,7 @@ use tokio::{sync::Semaphore, time::timeout};
 const CONFIRMATION_MAX: Duration = Duration::from_secs(5);
 
 /// Limits the checks of all sidecars together, because clients' lookups need the database, too.
-pub(super) struct CheckPermits {
+pub(in crate::supervisor) struct CheckPermits {
     confirmations: Semaphore,
     verifications: Semaphore,
 }
@@ -31,7 +31,7 @@ impl Default for CheckPermits {
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// After `Ok` the sidecar forgets the check.
     pub(super) async fn check_replica(&self, node: &NodeId, check: Check) -> Result<(), Error> {
-        let permits = &self.inner.sidecars.permits;
+        let permits = &self.inner.check_permits;
         let _permit = match check.kind {
             CheckKind::Confirm => permits.confirmations.acquire().await,
             CheckKind::Verify => permits.verifications.acquire().await,

@@ -1,21 +1,19 @@
 //! The supervisor's side of the sidecars' protocol (`sidecar/README.md`).
 //!
-//! A node is a sidecar if its recorded epoch log says so. `streams` has the table of all, and `control` keeps the stream to each.
+//! A node is a sidecar if its recorded epoch log says so. The actors of `actors::sidecars` keep a stream to each.
 //! `requests` and `checks` do what sidecars ask for. This file has what the supervisor itself asks of them.
 
 mod backup;
 mod checks;
-mod control;
 mod creation;
 mod inventory;
 mod requests;
-mod silence;
-mod streams;
 
-pub(super) use streams::Streams;
+pub(super) use checks::CheckPermits;
 
 use super::Supervisor;
 use crate::{
+    actors::{ChildSpec, ControlConfig, ControlStream, NodeHandle, SidecarWatcher},
     error::Error,
     rules::{
         election::{ElectionFacts, Target},
@@ -26,7 +24,11 @@ use crate::{
     },
 };
 use futures_util::{StreamExt as _, TryFutureExt as _, future::join_all, stream::FuturesUnordered};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::timeout;
 
 /// Maximum time for a verification, whose digests read all data of a repository.
@@ -81,6 +83,37 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             self.command_primary(target, Command::Confirm).await
         };
         timeout(limit, ordered).await.map_err(|_| Error::Timeout(limit))?
+    }
+
+    pub(super) fn sidecar_watcher(&self) -> ChildSpec {
+        let inner = &self.inner;
+        let config = Arc::new(ControlConfig {
+            cluster: inner.cluster.clone(),
+            shared: Arc::clone(&inner.shared),
+            sidecars: Arc::clone(&inner.sidecars),
+            nodes: inner.nodes.subscribe(),
+            transport: Arc::clone(&inner.transport),
+            meter: inner.meter.clone(),
+            request: self.operation(async |this, (node, path, request): (_, String, _)| {
+                this.carry_out(&node, &path, request).await
+            }),
+            check: self.operation(async |this, (node, check)| this.check_replica(&node, check).await),
+            inventory: self.operation(async |this, node| this.update_inventory(&node).await),
+        });
+        let control_stream = move |node: NodeHandle<C>| {
+            let config = Arc::clone(&config);
+            let name = format!("control stream {}", node.node());
+            ChildSpec::new(name, move || ControlStream::new(Arc::clone(&config), node.clone()), |_| {})
+        };
+        let watcher = SidecarWatcher {
+            shared: Arc::clone(&inner.shared),
+            sidecars: Arc::clone(&inner.sidecars),
+            nodes: inner.nodes.subscribe(),
+            guardian: inner.guardian.clone().recipient(),
+            control_stream: Arc::new(control_stream),
+            down: BTreeSet::new(),
+        };
+        ChildSpec::new("sidecar watcher", move || watcher.clone(), |_| {})
     }
 
     /// Repeats the command if it has led to another primary.

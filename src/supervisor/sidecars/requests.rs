@@ -14,6 +14,7 @@ use crate::{
         Supervisor, Written,
         primaries::{Occasion, RunningWrite},
         removal::LOST,
+        write_groups::no_outcome,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -113,7 +114,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     ) -> Result<Reply, Error> {
         let write = Written { primary, applied, copies };
         let stored = self.applied(&write)?;
-        let done = self.store_writes(std::slice::from_ref(&stored)).await?.pop().unwrap_or(Err(Error::Contended));
+        let done = self.store_writes(std::slice::from_ref(&stored)).await?.pop().ok_or_else(no_outcome)?;
         if matches!(done, Err(Error::TooFewCopies { .. })) {
             self.restore_write_quorum(&write.primary);
         }

@@ -1,23 +1,17 @@
 //! The configured sidecars, each with its last report and the commands that it carries out.
 
-use super::{checks::CheckPermits, control::Control};
 use crate::{
-    actors::NodeHandle,
+    actors::guardian::ChildKey,
     rules::{
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
         sidecar::{Details, Holding, Inventory, Order, Report, Roster, SupervisorMessage, ToSidecar, Usage, Versions},
     },
-    supervisor::Supervisor,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
-use tokio::{
-    sync::{mpsc, oneshot},
-    task::{AbortHandle, JoinSet},
-};
+use tokio::sync::{mpsc, oneshot};
 
 const NOT_CONNECTED: &str = "this supervisor has no connection to it";
 
@@ -26,24 +20,25 @@ type Sizes = Option<Vec<(RepositoryId, u64)>>;
 
 /// What has arrived for a command before its end.
 #[derive(Default)]
-pub(super) struct Collected {
+pub(crate) struct Collected {
     pub(super) sizes: Sizes,
-    pub(super) holdings: Vec<Holding>,
+    pub(crate) holdings: Vec<Holding>,
 }
 
 /// The configured sidecars.
 #[derive(Default)]
-pub(in crate::supervisor) struct Streams {
+pub(crate) struct Sidecars {
     sidecars: Mutex<BTreeMap<VirtualStorage, BTreeMap<NodeId, Sidecar>>>,
     /// Also of nodes that are no longer configured. Locked after `sidecars`.
     rosters: Mutex<BTreeMap<VirtualStorage, Roster>>,
-    pub(super) permits: CheckPermits,
 }
 
 pub(super) struct Sidecar {
+    /// The guardian's key of its control stream.
+    actor: ChildKey,
     /// `None` between two streams.
     pub(super) outgoing: Option<mpsc::Sender<SupervisorMessage>>,
-    pub(super) commands: BTreeMap<u64, (oneshot::Sender<Result<Collected, String>>, Collected)>,
+    commands: BTreeMap<u64, (oneshot::Sender<Result<Collected, String>>, Collected)>,
     last_command: u64,
     pub(super) report: Result<Report, String>,
     /// Of the last report, also after its stream has ended.
@@ -53,8 +48,9 @@ pub(super) struct Sidecar {
 }
 
 impl Sidecar {
-    fn new() -> Self {
+    fn new(actor: ChildKey) -> Self {
         Self {
+            actor,
             outgoing: None,
             commands: BTreeMap::new(),
             last_command: 0,
@@ -76,16 +72,16 @@ impl Sidecar {
 }
 
 /// Cancels a command that has not ended.
-struct Awaited<'a>(&'a Streams, &'a NodeId, u64);
+struct Awaited<'a>(&'a Sidecars, &'a NodeId, u64);
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
-        let Self(streams, node, number) = *self;
-        streams.with(node, |sidecar| sidecar.commands.remove(&number).and(sidecar.send(ToSidecar::Cancel(number))));
+        let Self(sidecars, node, number) = *self;
+        sidecars.with(node, |sidecar| sidecar.commands.remove(&number).and(sidecar.send(ToSidecar::Cancel(number))));
     }
 }
 
-impl Streams {
+impl Sidecars {
     fn all(&self) -> MutexGuard<'_, BTreeMap<VirtualStorage, BTreeMap<NodeId, Sidecar>>> {
         self.sidecars.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -94,29 +90,65 @@ impl Streams {
         change(self.all().get_mut(&node.virtual_storage)?.get_mut(node)?)
     }
 
-    pub(super) fn any_in(&self, of: &VirtualStorage) -> bool {
+    pub(super) fn contains(&self, node: &NodeId) -> bool {
+        self.with(node, |_| Some(())).is_some()
+    }
+
+    pub(super) fn insert(&self, node: NodeId, actor: ChildKey) {
+        self.all().entry(node.virtual_storage.clone()).or_default().insert(node, Sidecar::new(actor));
+    }
+
+    /// Returns the actors of the sidecars that it removes.
+    pub(super) fn retain(&self, stays: impl Fn(&NodeId) -> bool) -> Vec<ChildKey> {
+        let mut all = self.all();
+        let removed = all.values_mut().flat_map(|sidecars| sidecars.extract_if(.., |node, _| !stays(node)));
+        removed.map(|(_, sidecar)| sidecar.actor).collect()
+    }
+
+    /// Fails the commands that wait. Returns whether the stream had a report.
+    pub(super) fn disconnect(&self, node: &NodeId, why: &str) -> bool {
+        let report = self.with(node, |sidecar| {
+            sidecar.outgoing = None;
+            sidecar.commands.clear();
+            sidecar.inventory = None;
+            std::mem::replace(&mut sidecar.report, Err(why.to_owned())).ok()
+        });
+        report.is_some()
+    }
+
+    pub(super) fn collect(&self, node: &NodeId, command: u64, add: impl FnOnce(&mut Collected)) {
+        self.with(node, |sidecar| sidecar.commands.get_mut(&command).map(|(_, collected)| add(collected)));
+    }
+
+    pub(super) fn finish(&self, node: &NodeId, command: u64, result: Result<(), String>) {
+        if let Some((sender, collected)) = self.with(node, |sidecar| sidecar.commands.remove(&command)) {
+            _ = sender.send(result.map(|()| collected));
+        }
+    }
+
+    pub(crate) fn any_in(&self, of: &VirtualStorage) -> bool {
         self.all().get(of).is_some_and(|sidecars| !sidecars.is_empty())
     }
 
-    pub(super) fn reports(&self) -> BTreeMap<NodeId, Result<Report, String>> {
+    pub(crate) fn reports(&self) -> BTreeMap<NodeId, Result<Report, String>> {
         self.all().values().flatten().map(|(node, sidecar)| (node.clone(), sidecar.report.clone())).collect()
     }
 
-    pub(super) fn details(&self) -> BTreeMap<NodeId, Details> {
+    pub(crate) fn details(&self) -> BTreeMap<NodeId, Details> {
         let all = self.all();
         let reporting = all.values().flatten().filter(|(_, sidecar)| sidecar.report.is_ok());
         reporting.map(|(node, sidecar)| (node.clone(), sidecar.details.clone())).collect()
     }
 
-    pub(super) fn version(&self, node: &NodeId) -> Result<u32, String> {
+    pub(crate) fn version(&self, node: &NodeId) -> Result<u32, String> {
         self.with(node, |sidecar| Some(sidecar.version())).ok_or(NOT_CONNECTED)?
     }
 
-    pub(super) fn inventory(&self, node: &NodeId) -> Option<Inventory> {
+    pub(crate) fn inventory(&self, node: &NodeId) -> Option<Inventory> {
         self.with(node, |sidecar| sidecar.inventory.clone())
     }
 
-    pub(super) fn roster(&self, of: &VirtualStorage) -> Roster {
+    pub(crate) fn roster(&self, of: &VirtualStorage) -> Roster {
         self.rosters.lock().unwrap_or_else(PoisonError::into_inner).get(of).cloned().unwrap_or_default()
     }
 
@@ -136,14 +168,14 @@ impl Streams {
     }
 
     /// The repositories that serve no call, each with the sidecar that says so.
-    pub(in crate::supervisor) fn blocked(&self) -> BTreeSet<(RepositoryId, Storage)> {
+    pub(crate) fn blocked(&self) -> BTreeSet<(RepositoryId, Storage)> {
         let all = self.all();
         let reports = all.values().flatten().filter_map(|(node, sidecar)| Some((node, sidecar.report.as_ref().ok()?)));
         reports.flat_map(|(node, report)| report.blocked.iter().map(|id| (*id, node.storage.clone()))).collect()
     }
 
     /// The primary asks again if it is lost.
-    pub(super) fn order(&self, node: &NodeId, path: &str, order: Order) {
+    pub(crate) fn order(&self, node: &NodeId, path: &str, order: Order) {
         self.with(node, |sidecar| sidecar.send(ToSidecar::Order(path.to_owned(), order)));
     }
 
@@ -155,22 +187,22 @@ impl Streams {
     }
 
     /// Why its last stream has ended, until a new one has a report.
-    pub(in crate::supervisor) fn failure(&self, node: &NodeId) -> Option<String> {
+    pub(crate) fn failure(&self, node: &NodeId) -> Option<String> {
         self.with(node, |sidecar| sidecar.report.as_ref().err().filter(|why| *why != NOT_CONNECTED).cloned())
     }
 
     /// By its last report.
-    pub(in crate::supervisor) fn usage(&self, node: &NodeId) -> Usage {
+    pub(crate) fn usage(&self, node: &NodeId) -> Usage {
         self.with(node, |sidecar| Some(sidecar.report.as_ref().ok()?.usage)).unwrap_or_default()
     }
 
     /// Sends the message for a number, and waits until that is done. Has no deadline, and ends with the stream.
-    pub(super) async fn request(&self, node: &NodeId, message: impl FnOnce(u64) -> ToSidecar) -> Result<Sizes, String> {
+    pub(crate) async fn request(&self, node: &NodeId, message: impl FnOnce(u64) -> ToSidecar) -> Result<Sizes, String> {
         Ok(self.exchange(node, |number| SupervisorMessage::V1(message(number))).await?.sizes)
     }
 
     /// The same for a message of any version that the sidecar speaks.
-    pub(super) async fn exchange(
+    pub(crate) async fn exchange(
         &self,
         node: &NodeId,
         message: impl FnOnce(u64) -> SupervisorMessage,
@@ -184,45 +216,5 @@ impl Streams {
         });
         let _awaited = Awaited(self, node, number.ok_or(NOT_CONNECTED)?);
         done.await.map_err(|_| "the connection to it was lost")?
-    }
-}
-
-impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
-    /// Follows the configuration and the recorded epoch logs until the supervisor ends.
-    pub(in crate::supervisor) fn keep_control_streams(&self) {
-        let (weak, streams, ended) = (self.downgrade(), Arc::clone(&self.inner.sidecars), self.until_ended());
-        let (mut nodes, logs) = (self.inner.nodes.subscribe(), self.inner.shared.epoch_logs.clone());
-        let meter = self.inner.meter.clone();
-        self.announce_silent_sidecars();
-        tokio::spawn(async move {
-            let (mut ended, mut recorded, mut new) =
-                (pin!(ended), logs.recorded.subscribe(), logs.new_sidecars.subscribe());
-            let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<NodeId, AbortHandle>::new());
-            loop {
-                let wanted: BTreeMap<NodeId, NodeHandle<C>> = (nodes.borrow_and_update().all().iter())
-                    .filter(|node| logs.is_of_sidecar(node.node()))
-                    .map(|node| (node.node().clone(), node.clone()))
-                    .collect();
-                for (node, task) in running.extract_if(.., |node, _| !wanted.contains_key(node)) {
-                    task.abort();
-                    streams.all().get_mut(&node.virtual_storage).map(|sidecars| sidecars.remove(&node));
-                    meter.sidecar(&node, None);
-                }
-                for (id, node) in wanted {
-                    running.entry(id.clone()).or_insert_with(|| {
-                        streams.all().entry(id.virtual_storage.clone()).or_default().insert(id, Sidecar::new());
-                        tasks.spawn(Control { supervisor: weak.clone(), streams: Arc::clone(&streams), node }.keep())
-                    });
-                }
-                while tasks.try_join_next().is_some() {}
-                tokio::select! {
-                    biased;
-                    _ = &mut ended => return streams.all().clear(),
-                    Ok(()) = nodes.changed() => {}
-                    Ok(()) = recorded.changed() => {}
-                    Ok(()) = new.changed() => {}
-                }
-            }
-        });
     }
 }

@@ -1,0 +1,19 @@
+//! The control streams to sidecars.
+
+use crate::rules::sidecar::SidecarMessage;
+use actix::Message;
+
+/// To the sidecar watcher and to control streams: the configured nodes may have changed, or which of them are sidecars.
+#[derive(Clone, Copy, Message)]
+#[rtype(result = "()")]
+pub(crate) struct NodesChanged;
+
+/// To a control stream: ask the sidecar for a report. Opens the stream first if it is closed.
+#[derive(Clone, Copy, Message)]
+#[rtype(result = "()")]
+pub(crate) struct Heartbeat;
+
+/// To a control stream: the sidecar's next message, or why there is none.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Received(pub(crate) Result<SidecarMessage, String>);

@@ -1,0 +1,51 @@
+//! The facts of placement beside the repositories, from one moment.
+
+use super::{MoveReason, NodeCondition, NodeConditions, PlacementSettings, Step, StoredMove, next_step};
+use crate::rules::ids::{NodeId, VirtualStorage};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Survey {
+    pub(crate) settings: PlacementSettings,
+    /// Whether automatic failover is paused.
+    pub(crate) is_paused: bool,
+    pub(crate) nodes: BTreeMap<VirtualStorage, NodeConditions>,
+    /// Whether another supervisor has the mover's lease.
+    pub(crate) is_leased_elsewhere: bool,
+    /// The reasons of the stored moves that have not started.
+    pub(crate) waiting: BTreeSet<MoveReason>,
+    /// Whether a move that an operator has asked for waits or runs.
+    pub(crate) has_requested_moves: bool,
+}
+
+impl Survey {
+    pub(crate) fn each(&self) -> impl Iterator<Item = (NodeId, &NodeCondition)> {
+        self.nodes.iter().flat_map(|(of, nodes)| {
+            nodes.iter().map(|(storage, node)| (NodeId::new(of.clone(), storage.clone()), node))
+        })
+    }
+
+    /// [`Step::Reclaim`] is made together with the start. A move that was given up between the two would leave data that nothing deletes.
+    pub(crate) fn step_of(&self, stored: &StoredMove) -> Step {
+        let nodes = self.nodes.get(&stored.virtual_storage);
+        let stored = StoredMove { has_deletion: false, ..stored.clone() };
+        nodes.map_or(Step::End, |nodes| next_step(&stored, nodes, self.settings.watermark))
+    }
+
+    /// The nodes to which a waiting move has a step to make: it starts, or is given up.
+    pub(super) fn targets(&self) -> BTreeSet<NodeId> {
+        let has_step =
+            |node: &NodeCondition| node.is_dead || node.is_leaving || !node.is_configured || node.takes_replicas();
+        self.each().filter(|(_, node)| has_step(node)).map(|(id, _)| id).collect()
+    }
+
+    /// The part whose change calls for a new plan at once. Disks and stored moves change with every step.
+    pub(super) fn premises(&self) -> Self {
+        let mut nodes = self.nodes.clone();
+        for node in nodes.values_mut().flat_map(BTreeMap::values_mut) {
+            node.space = None;
+            node.is_freeing = false;
+        }
+        Self { settings: self.settings.clone(), is_paused: self.is_paused, nodes, ..Self::default() }
+    }
+}
