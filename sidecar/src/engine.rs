@@ -23,6 +23,7 @@ use crate::{
     store::{Batches, Store},
     survey, sweep,
     throttle::Throttle,
+    transitions::Transitions,
     write,
 };
 use bytes::Bytes;
@@ -115,6 +116,7 @@ pub(crate) struct Shared {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) epochs: Arc<dyn Epochs>,
     pub(crate) findings: Findings,
+    pub(crate) transitions: Transitions,
     pub(crate) doubts: Doubts,
     pub(crate) is_surveyed: watch::Sender<bool>,
     pub(crate) debts: Debts,
@@ -257,6 +259,7 @@ impl Engine {
             network,
             epochs,
             findings: Findings::default(),
+            transitions: Transitions::default(),
             doubts: Doubts::default(),
             is_surveyed: watch::Sender::default(),
             debts: Debts::default(),

@@ -16,7 +16,7 @@
 //! | `link`, `handshake`, `wire`, `throttle` | streams between engines, their version, format and rate |
 //! | `checksum` | detects damage on disk and in transit |
 //! | `snapshot` | whole repositories: export, import, transfer and backups |
-//! | `findings` | lag, imports and divergence, for operators |
+//! | `findings`, `transitions` | for operators: lag, imports and divergence; the log lines of a failover |
 //! | `doubts`, `survey` | the replicas that wait for a check by their primary |
 
 #![forbid(unsafe_code)]
@@ -47,6 +47,7 @@ mod store;
 mod survey;
 mod sweep;
 mod throttle;
+mod transitions;
 mod wire;
 mod write;
 

@@ -17,6 +17,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        shared.transitions.sweep();
         let failure = sweep(&shared, &mut sweeper).await.err().map(|error| {
             tracing::error!(%error, "the log cannot be synced or shortened");
             format!("its log cannot be written: {error}")

@@ -182,6 +182,9 @@ impl Driver {
                     Action::SetExtent(extent) => self.log.head.extent = extent,
                     Action::Inspect => self.inspect(),
                     Action::ReportLoss(replica) => self.report_loss(&replica),
+                    Action::Log(transition) => {
+                        self.shared.transitions.log(&self.path, self.durable.fence.as_ref(), &transition)
+                    }
                 }
             }
             let Some(input) = result else { return Ok(output.wake) };

@@ -1,4 +1,7 @@
 //! A replica under another node's claim: it reports to the primary, joins it for a copier, and imports on a supervisor's order.
+//!
+//! Rules 8, 11 and 12. Invariants: the copier gets its response only after the replica has joined and has reached the position that the
+//! primary named; no import begins without an order under the present claim.
 
 use super::{
     CallId, Claim, Effect, Entry, Kind, Position, Refusal, Round, Route, SnapshotHeader, Standing, State, Status,

@@ -2,9 +2,12 @@
 //!
 //! The primary keeps `members`, a superset of the database's in-sync set. While all of them confirm, the database is not needed. Otherwise
 //! the database drops the missing ones from the in-sync set first, and the members follow.
+//!
+//! Rules 4, 6 and 7. Invariants: responses leave in the order of their positions; at most one change is with the database; a member leaves
+//! only after the remaining ones have stored that change.
 
 use super::{
-    CallId, Effect, GRACE, History, Refusal, Reply, Request, RequestKind, Route,
+    CallId, Effect, GRACE, History, Refusal, Reply, Request, RequestKind, Route, Transition,
     io::Step,
     local::Local,
     peer::{Mark, Peer},
@@ -275,8 +278,14 @@ impl<B: Clone> Confirmation<B> {
         let is_hopeless = self.change.as_ref().is_some_and(has_left);
         if let Some(Change { covers, joined, reply: Some((_, mut members)), .. }) = self.change.take_if(is_recorded) {
             members.names.extend(joined);
-            let dropped = peers.iter_mut().filter(|(name, _)| self.is_member(name) && !members.names.contains(*name));
-            dropped.for_each(|(_, peer)| peer.dropped(step.now));
+            for (name, peer) in peers.iter_mut().filter(|(name, _)| !members.names.contains(*name)) {
+                if self.is_member(name) {
+                    peer.dropped(step.now);
+                }
+                if self.is_member(name) || self.members.is_none() {
+                    step.log(Transition::Dropped { replica: name.clone(), is_connected: peer.is_connected() });
+                }
+            }
             (self.members, self.retry) = (Some(members), RETRY);
             self.release(step, Some(covers));
         } else if is_hopeless || self.change.as_ref().is_some_and(|change| step.has_reached(change.until)) {

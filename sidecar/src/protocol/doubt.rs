@@ -1,6 +1,6 @@
 //! How far a replica's doubt goes, and what ends it without a snapshot (rules 14 and 16 to 18).
 //!
-//! The extent only grows until the doubt ends. A doubt ends by the service's position only when the log has reached that position.
+//! Invariants: the extent only grows until the doubt ends; a doubt ends by the service's position only when the log has reached it.
 
 use super::{Applied, Evidence, Executed, Execution, History, Position};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,10 @@
 //! The whole contract with a driver: [`Input`] and [`Effect`], whose shapes are released, and what stands beside them.
+//!
+//! It implements no rule. Invariant: actions are carried out in their order.
 
 use super::{Effect, Entry, Extent, Input, Logged, Message, Position, Standing};
 use quorate::rules::{ids::Storage, time::Timestamp};
+use std::time::Duration;
 
 /// What a request does to the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,6 +103,43 @@ pub enum Action<B> {
     Inspect,
     /// Tell operators that this replica has confirmed entries which the primary lacks. After a power cut they may have changed no data.
     ReportLoss(Storage),
+    /// Tell operators. Nothing depends on it.
+    Log(Transition),
+}
+
+/// A change of this replica's role, or of a primary's members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Transition {
+    /// It serves as primary.
+    TookOver {
+        /// The end of its log.
+        index: u64,
+        /// The time since it last began to ask the replicas.
+        took: Duration,
+        /// Whether it goes on with data of which it was not certain, or a new repository.
+        is_new_history: bool,
+    },
+    /// A primary no longer trusts its data.
+    InDoubt,
+    /// A primary asks for the election of this replica, which may be itself.
+    HandsOver(Storage),
+    /// A primary has learned of another one, or of the repository's removal.
+    SteppedDown,
+    /// Writes no longer wait for a replica.
+    Dropped {
+        /// Its node.
+        replica: Storage,
+        /// `true`: it is slow or in doubt, rather than gone.
+        is_connected: bool,
+    },
+    /// Writes wait for a replica again.
+    Joined {
+        /// Its node.
+        replica: Storage,
+        /// The end of the primary's log.
+        index: u64,
+    },
 }
 
 /// The result of one event.

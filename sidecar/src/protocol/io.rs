@@ -1,8 +1,10 @@
 //! The contract between a [`Replica`](super::Replica) and its driver.
+//!
+//! It implements no rule. Invariant: effects are carried out in their order, so nothing is sent before what it reports is stored.
 
 use super::{
     Action, Actions, Claim, Dissent, Doubt, Entry, History, Kind, Message, Position, Reply, Request, RequestId, Retry,
-    Route, State,
+    Route, State, Transition,
 };
 use quorate::rules::{
     epoch::{Epoch, Generation},
@@ -257,6 +259,10 @@ impl<B> Step<B> {
 
     pub(super) fn act(&mut self, action: Action<B>) {
         self.output.actions.push(action);
+    }
+
+    pub(super) fn log(&mut self, transition: Transition) {
+        self.act(Action::Log(transition));
     }
 
     pub(super) fn emit(&mut self, effect: Effect<B>) {

@@ -1,4 +1,7 @@
 //! This node's copy of a repository: its log, and the one thing that its service does to it at a time.
+//!
+//! Rules 1, 3, 10, 14, 15 and 17. Invariants: only a certain replica replays; a crash during a write or an import leaves a doubt; nothing
+//! changes the data beside a handler that may still run.
 
 use super::{
     Action, Applied, CallId, Claim, Context, Dissent, Doubt, Durable, Effect, Entry, Executed, Execution, Extent,

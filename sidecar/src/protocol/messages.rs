@@ -1,4 +1,6 @@
 //! What replicas send each other. Any of it may be lost, delayed, reordered or duplicated.
+//!
+//! It implements no rule. Invariant: each message names its election, so that rule 1 can fence it.
 
 use super::{Claim, Position, RequestId, Route, State};
 use quorate::rules::epoch::Generation;

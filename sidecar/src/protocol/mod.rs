@@ -38,7 +38,7 @@ mod takeover;
 
 pub use confirmation::Members;
 pub use doubt::{Extent, Standing};
-pub use events::{Action, Actions, Applied, Context, Event, Evidence, Execution, Purpose};
+pub use events::{Action, Actions, Applied, Context, Event, Evidence, Execution, Purpose, Transition};
 pub use io::{Call, CallId, Durable, Effect, Executed, Input, Output, Refusal, SnapshotHeader, Stored, Write};
 pub use messages::{Dissent, Entry, Kind, Logged, Message, Round, Status};
 pub use peer::Lag;

@@ -1,5 +1,7 @@
 //! A replica that is as fast as its primary never catches up while writes wait without a break. So the primary then rests for half of
 //! its time, but only while that makes the replica gain: a slow one costs nothing.
+//!
+//! Rule 9. Invariant: a rest is no longer than the work before it, and at most a second.
 
 use super::io::Step;
 use quorate::rules::time::Timestamp;

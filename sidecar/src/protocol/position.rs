@@ -1,4 +1,6 @@
 //! The positions in a repository's log.
+//!
+//! Rule 1. Invariant: two logs with the same position have the same entries up to it.
 
 use super::Position;
 use serde::{Deserialize, Serialize};

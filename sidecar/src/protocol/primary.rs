@@ -1,8 +1,11 @@
 //! A primary that serves: it executes one write at a time, and replicates its log while the next one runs.
+//!
+//! Rules 1, 2, 4 and 15. Invariants: it is certain, and has stored that it leads under the latest election; only logged entries are
+//! confirmed; at most 64 are unconfirmed.
 
 use super::{
     Action, CallId, Doubt, Effect, Entry, Executed, Extent, Kind, Logged, Message, Position, Refusal, Request,
-    RequestKind, Round, Route, SnapshotHeader, Standing, Status, Suspended, Write,
+    RequestKind, Round, Route, SnapshotHeader, Standing, Status, Suspended, Transition, Write,
     confirmation::{Confirmation, Held, Peers},
     io::Step,
     local::{Local, Task},
@@ -227,6 +230,9 @@ impl<B: Clone> Primary<B> {
             if let Some(ticket) =
                 peer.joins(step.now, Trial { index: head.index, due: self.confirmation.due(step.now) }, is_needed)
             {
+                if !self.confirmation.is_member(name) {
+                    step.log(Transition::Joined { replica: name.clone(), index: head.index });
+                }
                 self.confirmation.join(name);
                 step.send(name, &self.route.claim, Kind::Joined { ticket, position: head });
             }

@@ -1,8 +1,11 @@
 //! The state machine of one repository on one node: checks each input against the fence, and passes it to the current role.
+//!
+//! Rules 1, 10 and 12. Invariants: the fence never goes back; no role outlasts its election. Each step also asserts those of `local` and
+//! `primary`.
 
 use super::{
     Action, Actions, Call, CallId, Claim, Context, Doubt, Effect, Entry, Event, Execution, Extent, GRACE, Input, Kind,
-    Lag, Message, Output, Refusal, Reply, Request, RequestKind, Round, Route, Standing, State, Stored,
+    Lag, Message, Output, Refusal, Reply, Request, RequestKind, Round, Route, Standing, State, Stored, Transition,
     backup::Backup,
     confirmation::Members,
     io::Step,
@@ -273,7 +276,11 @@ impl<B: Clone> Replica<B> {
 
     fn follow(&mut self, step: &mut Step<B>, claim: &Claim) -> bool {
         if self.local.durable.fence.as_ref().is_none_or(|known| claim.is_after(known)) {
+            let was_primary = self.local.durable.fence.as_ref().is_some_and(|known| self.leads(known));
             self.local.fence(step, claim);
+            if was_primary && !self.leads(claim) {
+                step.log(Transition::SteppedDown);
+            }
             self.change_role(step, Role::idle(None));
             let queued = mem::take(&mut self.queue).into_calls();
             queued.for_each(|call| step.emit(Effect::Refuse(call, Refusal::Fenced(claim.clone()))));
@@ -396,6 +403,7 @@ impl<B: Clone> Replica<B> {
         if let Role::Primary(primary) = &self.role
             && self.local.certain().is_none()
         {
+            step.log(Transition::InDoubt);
             self.take_over(step, primary.route.clone());
         }
         if let Role::Takeover(takeover) = &mut self.role

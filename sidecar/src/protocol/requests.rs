@@ -1,4 +1,6 @@
 //! Exactly-once writes: each replica keeps the responses of recent writes by request id, in the request table.
+//!
+//! Rule 5. Invariant: a retry is executed only if the table would have the response of any earlier attempt.
 
 use quorate::rules::time::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Whose data a repository goes on with after a takeover (rules 13, 14 and 18).
 //!
-//! A primary serves only if no in-sync replica that has responded is a better source. The less its own data can be trusted, the more
+//! Invariant: a primary serves only if no in-sync replica that has responded is a better source. The less its own data can be trusted, the more
 //! replicas must have responded.
 
 use super::{Dissent, Extent, Position, RequestKind, Standing, State};

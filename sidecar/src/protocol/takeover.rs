@@ -1,7 +1,10 @@
 //! Before a new or restarted primary serves, it fences the replicas, takes the entries that extend its log, and looks for a better source.
+//!
+//! Rules 13, 14 and 18. Invariants: responses count only for the state in which this node asked; it serves only after a write quorum has
+//! responded, and after it has stored that it leads.
 
 use super::{
-    Effect, Kind, Position, Reply, Request, RequestKind, Round, Route, Standing, State, Status,
+    Effect, Kind, Position, Reply, Request, RequestKind, Round, Route, Standing, State, Status, Transition,
     io::Step,
     local::Local,
     source::{Account, Decision, Facts, decide},
@@ -121,10 +124,14 @@ impl Takeover {
             has_waited: !may_respond || step.has_reached(self.asked_at.after(PATIENCE_FOR_IN_SYNC)),
             has_waited_in_doubt: local.doubted_at.is_some_and(|since| step.has_reached(since.after(PATIENCE_IN_DOUBT))),
         });
+        let is_new_history = decision == Decision::NewHistory;
         match decision {
             Decision::Wait => return false,
             Decision::Ask(kind) => {
                 if step.repeats(&mut self.ask_at, || self.ask.pause()) {
+                    if let (RequestKind::HandOver(successor), false) = (&kind, self.is_handing_over) {
+                        step.log(Transition::HandsOver(successor.clone()));
+                    }
                     // The replica that was chosen may have left the in-sync set since.
                     self.is_handing_over = matches!(kind, RequestKind::HandOver(_));
                     let refresh = self.is_handing_over.then_some(RequestKind::InSync);
@@ -148,6 +155,8 @@ impl Takeover {
             }
         }
         local.persist(step, |durable| (durable.led, durable.is_unsynced) = (Some(claim.epoch), true));
+        let index = local.state().position().map_or(0, |head| head.index);
+        step.log(Transition::TookOver { index, took: step.now.since(self.asked_at), is_new_history });
         true
     }
 }

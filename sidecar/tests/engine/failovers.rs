@@ -1,4 +1,4 @@
-//! What a failover or a restart costs. The clock is paused, so only timeouts take time.
+//! What a failover or a restart costs, and what it logs. The clock is paused, so only timeouts take time.
 
 use super::*;
 use tokio::time::Instant;
@@ -34,4 +34,51 @@ async fn a_write_that_is_refused_leaves_its_primary_certain() {
     cluster.restart(0).await;
     cluster.settle("a").await;
     assert_eq!((cluster.route("a").claim, imports(&cluster)), (before, [0; 3]));
+}
+
+/// What the engines on this thread log at the default level meanwhile.
+async fn log_during(work: impl Future<Output = ()>) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    // With a single dispatcher, a thread that has none can disable a line for all.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(file.reopen().unwrap()).finish();
+    let _default = tracing::subscriber::set_default(subscriber);
+    work.await;
+    std::fs::read_to_string(file.path()).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_log_tells_a_failover_and_the_return_of_the_old_primary() {
+    let cluster = cluster().await;
+    let log = log_during(async {
+        until_idle(&cluster).await;
+        cluster.kill(0);
+        cluster.elect("a", &cluster.nodes[1].name);
+        cluster.append("a", "second").await;
+        cluster.restart(0).await;
+        cluster.settle("a").await;
+        cluster.append("a", "third").await;
+    })
+    .await;
+
+    let at = format!("path=\"a\" epoch={}", cluster.route("a").claim.epoch);
+    let expected = [
+        format!("taken over as primary {at}"),
+        format!("without a replica {at} replica=g0 is_connected=false"),
+        format!("stepped down as primary {at} successor=g1"),
+        format!("caught up {at} replica=g0"),
+    ];
+    let lines = Vec::from_iter(log.lines().filter(|line| line.contains("transitions")));
+    assert!(lines.len() == 4 && lines.iter().zip(&expected).all(|(line, text)| line.contains(text)), "{log}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_takeovers_at_once_are_counted_instead_of_logged() {
+    let cluster = cluster().await;
+    let log = log_during(async {
+        join_all((0..120).map(async |number| cluster.append(&format!("r{number}"), "x").await)).await;
+        until_idle(&cluster).await;
+    })
+    .await;
+    assert!((1..=100).contains(&log.matches("taken over").count()) && log.contains("omitted="), "{log}");
 }
