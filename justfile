@@ -4,7 +4,7 @@
 default:
     @just --list
 
-# Every test; arguments go to `cargo test`
+# Every test; or `quick`, some steps, or options of `cargo test`
 test *arguments:
     scripts/test {{arguments}}
 

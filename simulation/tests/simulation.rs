@@ -17,13 +17,13 @@ fn keep_all_promises(arguments: &[&str]) {
 }
 
 #[test]
-fn simulated_clusters_keep_all_promises_for_a_minute() {
-    keep_all_promises(&["--seconds", "60"]);
+fn simulated_clusters_keep_all_promises() {
+    keep_all_promises(&["--seeds", "60"]);
 }
 
 #[test]
-fn simulated_sidecars_keep_all_promises_for_a_minute() {
-    keep_all_promises(&["--sidecars", "--seconds", "60"]);
+fn simulated_sidecars_keep_all_promises() {
+    keep_all_promises(&["--sidecars", "--seeds", "24"]);
 }
 
 #[test]
