@@ -66,7 +66,8 @@ const KEYS: &[RouterKey] = &[
     RouterKey::new(
         "create",
         Flag(|of| &mut of.create),
-        "Whether the first write creates an unknown repository. A write that the service rejects leaves none behind.",
+        "Whether the first write creates an unknown repository. If the service rejects that write, the repository stays with \
+         sidecars, and is removed again with the node libraries.",
     ),
     RouterKey::new(
         "reads",
@@ -87,7 +88,8 @@ const KEYS: &[RouterKey] = &[
     RouterKey::new(
         "idempotent",
         Other(METHODS, add_idempotent, |_| String::new()),
-        "Unary writes that may be applied twice. The router retries them when their outcome is unknown, so failovers do not fail them.",
+        "Unary writes that may be applied twice. The router retries them when their outcome is unknown, so failovers do not fail them. \
+         Not needed with sidecars, which apply a retried write once.",
     ),
     RouterKey::new(
         "repeatable",
@@ -104,13 +106,14 @@ const KEYS: &[RouterKey] = &[
     RouterKey::new(
         "hold",
         Time(|of| &mut of.hold, 0, FOREVER),
-        "How long a call waits for a node that can serve it, as during a failover. Lower it if clients should fail fast.",
+        "How long a call waits for a node that can serve it, as during a failover. Lower it if clients should fail fast. It does not end \
+         a call that has reached a primary, so clients also need deadlines.",
     ),
     RouterKey::new(
         "stale_reads",
         Flag(|of| &mut of.stale_reads),
         "Whether reads are served from the cache while this router cannot reach the database. They carry the trailer `quorate-stale`. With \
-         `false` they wait and fail like writes.",
+         `false` they wait for `hold` and fail. With sidecars it applies only to `quorate-read: replica`.",
     ),
     RouterKey::new(
         "replace_failing_primary",

@@ -35,7 +35,8 @@ const KEYS: &[CopierKey] = &[
     CopierKey::new(
         "enabled",
         Flag(|of| &mut of.enabled),
-        "Whether this supervisor orders catch-ups and moves replicas. Turn it off if scripts or your application copy replicas.",
+        "Whether this supervisor orders catch-ups and moves replicas. Turn it off if scripts or your application copy replicas. \
+         Sidecars need a copier on at least one supervisor.",
     ),
     CopierKey::new(
         "transfers",
@@ -72,7 +73,7 @@ const KEYS: &[CopierKey] = &[
         "write_hold",
         Time(|of| &mut of.options.write_hold, 0, 600_000),
         "How long writes to a busy repository may be held, so that the last round of a catch-up can finish. Raise it if such a replica never \
-         gets in sync. `0s`: never hold writes.",
+         gets in sync. `0s`: never hold writes. Not used for sidecars, which replay a log.",
     ),
 ];
 
