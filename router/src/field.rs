@@ -1,6 +1,6 @@
 //! Finds a field in the first message of a request, without its `.proto`.
 
-use super::{refusal, replay::ReplayBody};
+use super::{call::replay::ReplayBody, refusal};
 use flate2::read::{GzDecoder, ZlibDecoder};
 use http::{HeaderMap, HeaderValue};
 use prost::bytes::Buf;
@@ -187,7 +187,7 @@ impl Search {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::replay::BufferedTotal, *};
+    use super::{super::call::replay::BufferedTotal, *};
     use flate2::{Compression, write::GzEncoder};
     use futures_util::{FutureExt as _, StreamExt as _, stream};
     use http_body::Frame;

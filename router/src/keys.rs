@@ -1,6 +1,6 @@
 //! The keys of `[router]`.
 
-use crate::RouterOptions;
+use crate::options::RouterOptions;
 use quorate::config::sections::{
     FOREVER, Key, Section,
     Slot::{File, Flag, MaybeNumber, Other, Time},

@@ -1,14 +1,13 @@
 //! A router without threads and sockets of its own.
 
-use super::{
-    Phase,
+use crate::{
+    background::Background,
+    call::{Phase, context::Shared},
     options::{self, RouterOptions},
-    reconcile::Reconciler,
-    serve_calls,
-    service::{Calls, Shared},
+    protocols::ProtocolState,
+    service::{Service, serve_calls},
     waiting::RouterStatus,
 };
-use crate::background::Background;
 use quorate::Supervisor;
 use std::{io, sync::Arc};
 use tokio::{
@@ -20,7 +19,7 @@ use tokio::{
 /// networks other than TCP, and for simulations.
 #[derive(Clone)]
 pub struct LocalRouter {
-    calls: Arc<Calls>,
+    service: Arc<Service>,
 }
 
 impl LocalRouter {
@@ -30,20 +29,21 @@ impl LocalRouter {
         options::supported(&supervisor).map_err(io::Error::other)?;
         supervisor.demand_write_quorum(options.copies.into());
         let phases = watch::channel(Phase::Runs).1;
-        let calls = Arc::new(Calls::new(Shared::new(supervisor, options, phases, Background::here())));
-        tokio::spawn(Reconciler::run(Arc::clone(&calls)));
-        Ok(Self { calls })
+        let shared = Shared::new(supervisor, options, phases, Background::here());
+        let service = Arc::new(Service::new(shared, ProtocolState::default()));
+        service.protocols.library_writes.spawn_reconciler();
+        Ok(Self { service })
     }
 
     /// Answers the calls of one client until it closes the connection.
     pub async fn serve(&self, connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
         // A client that breaks its connection is no error here.
-        let _ = serve_calls(connection, Arc::clone(&self.calls)).await;
+        let _ = serve_calls(connection, Arc::clone(&self.service)).await;
     }
 
     /// What waits now.
     #[must_use]
     pub fn status(&self) -> RouterStatus {
-        self.calls.waiting.status()
+        self.service.protocols.calls.waiting.status()
     }
 }

@@ -1,6 +1,6 @@
 //! The metadata that the router adds to calls, and that nodes and clients send it.
 
-use super::{refusal, target::VIRTUAL_STORAGE};
+use super::refusal;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 use quorate::{
@@ -22,6 +22,8 @@ use tonic::{Code, Status, metadata::MetadataMap};
 /// Maximum size of a request's metadata as HTTP/2 counts it: keys, values, and 32 bytes for each.
 pub(super) const METADATA_MAX: usize = 1_024 * 1_024;
 
+/// Names the virtual storage, if there are several.
+pub(super) const VIRTUAL_STORAGE: &str = "quorate-virtual-storage";
 /// Metadata that a node gets: the path, the replicas that should have a write, and a name that all attempts of a call share.
 pub(super) const PATH_KEY: &str = "quorate-path";
 pub(super) const REPLICAS_KEY: &str = "quorate-replicas";

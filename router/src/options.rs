@@ -1,6 +1,6 @@
 //! The settings of the router: where it listens, and what it does with which calls.
 
-use super::{guess, metadata::PATH_KEY, port::RouterPort};
+use super::{guess, metadata::PATH_KEY};
 use quorate::{
     Supervisor,
     config::ElectionStrategy,
@@ -92,11 +92,6 @@ impl Default for RouterOptions {
 }
 
 impl RouterOptions {
-    /// Checks the settings, reads the certificates and opens the port. The error names the key.
-    pub fn open(self) -> Result<RouterPort, String> {
-        RouterPort::open(self)
-    }
-
     /// All problems, each as its key and what is wrong.
     #[must_use]
     pub fn problems(&self) -> Vec<(&'static str, String)> {

@@ -1,7 +1,6 @@
 //! The port of the router, with its certificate.
 
-use super::RouterOptions;
-use crate::certificate::Certificate;
+use crate::{certificate::Certificate, options::RouterOptions};
 use quorate::config::read_file;
 use rustls::{
     RootCertStore, ServerConfig,
@@ -26,23 +25,26 @@ pub struct RouterPort {
     pub(super) options: RouterOptions,
 }
 
-impl RouterPort {
-    pub(super) fn open(options: RouterOptions) -> Result<RouterPort, String> {
+impl RouterOptions {
+    /// Checks the settings, reads the certificates and opens the port. The error names the key.
+    pub fn open(self) -> Result<RouterPort, String> {
         let problems: Vec<String> =
-            options.problems().into_iter().map(|(key, what)| format!("router.{key} {what}")).collect();
+            self.problems().into_iter().map(|(key, what)| format!("router.{key} {what}")).collect();
         if !problems.is_empty() {
             return Err(problems.join("; "));
         }
-        let tls = options.tls_certificate.as_deref().zip(options.tls_key.as_deref());
+        let tls = self.tls_certificate.as_deref().zip(self.tls_key.as_deref());
         let tls = tls
-            .map(|(certificate, key)| acceptor("router", certificate, key, options.tls_client_ca.as_deref()))
+            .map(|(certificate, key)| acceptor("router", certificate, key, self.tls_client_ca.as_deref()))
             .transpose()?;
-        let unusable = |error: io::Error| format!("router.listen {}: {error}", options.listen);
-        let listener = TcpListener::bind(options.listen).map_err(unusable)?;
+        let unusable = |error: io::Error| format!("router.listen {}: {error}", self.listen);
+        let listener = TcpListener::bind(self.listen).map_err(unusable)?;
         listener.set_nonblocking(true).map_err(unusable)?;
-        Ok(RouterPort { listener, tls, options })
+        Ok(RouterPort { listener, tls, options: self })
     }
+}
 
+impl RouterPort {
     /// Where clients connect: also tells the port that the system chose for port 0.
     #[must_use]
     pub fn address(&self) -> Option<std::net::SocketAddr> {

@@ -1,6 +1,6 @@
 //! Hides quorate's own services in a node's reflection.
 
-use super::{field, response::trailers, service::is_internal};
+use super::{call::response::trailers, field};
 use futures_util::stream;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
@@ -8,6 +8,14 @@ use http_body_util::{BodyExt as _, StreamBody};
 use prost::Message;
 use std::{convert::Infallible, io::Read as _};
 use tonic::{Code, Status, body::Body, codegen::Bytes};
+
+/// The packages of the services that supervisors and nodes call among themselves.
+const INTERNAL: [&str; 3] = ["quorate.node.", "quorate.fence.", "quorate.snapshot."];
+
+/// Whether a service, or another name of Protocol Buffers, is one that clients must not reach.
+pub(super) fn is_internal(name: &str) -> bool {
+    INTERNAL.iter().any(|package| name.starts_with(package))
+}
 
 /// Maximum length of one response, also after decompression.
 const MESSAGE_MAX: usize = 64 * 1_024 * 1_024;

@@ -1,146 +1,100 @@
 //! Takes a client's call: checks it, finds its repository, and hands it to a read or a write.
 
-use super::{
-    Phase,
-    call::{Call, Retries},
-    create::Creations,
-    failing::FailingPrimaries,
+use crate::{
+    call::{
+        Age, Call, Effect, Phase, Retries,
+        context::{Calls, Shared},
+        record::Record,
+        replay::ReplayBody,
+    },
     field,
     metadata::{self, PATH_KEY, REQUEST_ID_KEY, encoded},
-    nodes::Nodes,
-    options::{Classified, RouterOptions},
+    options::Classified,
+    protocols::{ProtocolState, Protocols},
     read::Read,
-    read_quorum::Confirmations,
-    reconcile::Reconciler,
-    record::Record,
+    reflection::is_internal,
     refusal,
-    replay::{BufferedTotal, ReplayBody},
-    routes::Routes,
-    sidecar::Attempts,
-    standard::OwnHealth,
+    standard::{self, OwnHealth},
     target,
-    waiting::Waiting,
     write::Write,
 };
-use crate::background::Background;
 use http::{HeaderValue, Uri, request::Parts};
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::graceful::GracefulConnection,
+};
 use percent_encoding::percent_decode_str;
 use quorate::{
-    Supervisor,
     rules::{election::Target, health::error_tracker::Traffic, ids::RelativePath},
-    transport::grpc::{CORRELATION_ID_KEY, grpc_timeout, span::Span},
+    transport::grpc::{CORRELATION_ID_KEY, WriteCoalescer, grpc_timeout, span::Span},
 };
 use std::{
-    ops::Deref,
+    convert::Infallible,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::Instant,
+};
 use tonic::{Status, body::Body};
 use uuid::Uuid;
 
-/// The packages of the services that supervisors and nodes call among themselves.
-const INTERNAL: [&str; 3] = ["quorate.node.", "quorate.fence.", "quorate.snapshot."];
-
-/// Whether a service, or another name of Protocol Buffers, is one that clients must not reach.
-pub(super) fn is_internal(name: &str) -> bool {
-    INTERNAL.iter().any(|package| name.starts_with(package))
-}
-
-/// What all threads share.
-#[derive(Clone)]
-pub(super) struct Shared {
-    pub(super) supervisor: Supervisor,
-    pub(super) options: Arc<RouterOptions>,
-    /// Where the database is changed. It ends after the router's threads.
-    pub(super) background: Background,
-    pub(super) creations: Arc<Creations>,
-    pub(super) confirmed: Arc<Confirmations>,
-    pub(super) routes: Arc<Routes>,
-    pub(super) failing: Arc<FailingPrimaries>,
-    pub(super) reconciler: Arc<Reconciler>,
-    pub(super) waiting: Arc<Waiting>,
-    pub(super) buffered: BufferedTotal,
-    pub(super) phases: watch::Receiver<Phase>,
-}
-
-impl Shared {
-    pub(super) fn new(
-        supervisor: Supervisor,
-        options: RouterOptions,
-        phases: watch::Receiver<Phase>,
-        background: Background,
-    ) -> Self {
-        Self {
-            background,
-            creations: Arc::default(),
-            confirmed: Arc::default(),
-            routes: Arc::default(),
-            failing: Arc::default(),
-            waiting: Arc::new(Waiting::new(supervisor.meter().clone())),
-            supervisor,
-            options: Arc::new(options),
-            reconciler: Arc::default(),
-            buffered: BufferedTotal::default(),
-            phases,
-        }
-    }
-}
+/// Maximum number of calls in progress on one connection of a client. Further ones wait at the client.
+const STREAMS_MAX: u32 = 4_096;
+/// Maximum number of bytes of all calls of a connection that the router takes before nodes do: all that HTTP/2 allows.
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
+/// The same for one call, 512 KiB. So calls that their nodes do not read never hold up another one.
+const STREAM_WINDOW: u32 = CONNECTION_WINDOW / STREAMS_MAX;
+/// Maximum number of calls of one connection that are cancelled before the router has seen them. Then it closes the connection.
+const CANCELLED_MAX: usize = 4 * STREAMS_MAX as usize;
+/// An idle client is pinged after this time.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves the calls of one thread.
-pub(super) struct Calls {
-    shared: Shared,
-    pub(super) nodes: Nodes,
-    pub(super) health: OwnHealth,
-    /// Counts reads, to take the replicas in turn.
-    pub(super) turn: AtomicUsize,
+pub(super) struct Service {
+    pub(super) protocols: Arc<Protocols>,
+    health: OwnHealth,
     /// Request ids are this random number and a counter. A random one for each call would cost a system call.
     id_prefix: u64,
     ids: AtomicU64,
 }
 
-impl Deref for Calls {
-    type Target = Shared;
-    fn deref(&self) -> &Shared {
-        &self.shared
-    }
-}
-
-impl Calls {
+impl Service {
     /// Must be called within the thread's runtime.
-    pub(super) fn new(shared: Shared) -> Self {
-        Self {
-            nodes: Nodes::new(shared.supervisor.clone()),
-            health: OwnHealth::new(&shared),
-            shared,
-            turn: AtomicUsize::new(0),
-            id_prefix: Uuid::new_v4().as_u64_pair().0,
-            ids: AtomicU64::new(0),
-        }
+    pub(super) fn new(shared: Shared, state: ProtocolState) -> Self {
+        let protocols = Arc::new(Protocols::new(Arc::new(Calls::new(shared)), state));
+        let health = OwnHealth::new(&protocols);
+        Self { protocols, health, id_prefix: Uuid::new_v4().as_u64_pair().0, ids: AtomicU64::new(0) }
     }
 
-    pub(super) async fn respond(self: Arc<Self>, request: http::Request<Body>) -> http::Response<Body> {
+    async fn respond(&self, request: http::Request<Body>) -> http::Response<Body> {
+        let calls = &*self.protocols.calls;
         let (mut head, body) = request.into_parts();
         let deadline = grpc_timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout));
         if let Err(status) = check_method(&head.uri).and_then(|()| metadata::check_size(&head.headers)) {
             return status.into_http();
         }
-        let body = ReplayBody::new(body, self.buffered.clone());
-        let Some(Classified { kind, is_guess }) = self.options.classify(head.uri.path()) else {
+        let body = ReplayBody::new(body, calls.buffered.clone());
+        let Some(Classified { kind, is_guess }) = calls.options.classify(head.uri.path()) else {
             metadata::strip(&mut head.headers);
-            return Box::pin(self.standard_call(head, body)).await.unwrap_or_else(Status::into_http);
+            let responding = Box::pin(standard::respond(calls, &self.health, head, body));
+            return responding.await.unwrap_or_else(Status::into_http);
         };
         let span = Span::server(head.uri.path(), &mut head.headers);
-        let mut record = Record::new(self.supervisor.meter().clone(), span, kind);
+        let mut record = Record::new(calls.supervisor.meter().clone(), span, kind);
         let found = async {
             if kind == Traffic::Write {
                 metadata::check_request_id(&head.headers)?;
             }
-            Ok::<_, Status>((Attempts::new(&head.headers)?, self.target(&head, &body, deadline).await?))
+            Ok::<_, Status>((Age::of(&head.headers)?, find_target(calls, &head, &body, deadline).await?))
         };
-        let (attempts, (target, path)) = match found.await {
+        let (age, (target, path)) = match found.await {
             Ok(found) => found,
             Err(status) => {
                 record.end(status.code());
@@ -148,45 +102,72 @@ impl Calls {
             }
         };
         if is_guess {
-            self.waiting.guesses.record(head.uri.path(), kind);
+            calls.waiting.guesses.record(head.uri.path(), kind);
         }
         record.span.set("quorate.repository", path.as_str());
         metadata::strip(&mut head.headers);
         head.headers.insert(PATH_KEY, encoded(path.as_str()));
         let id = head.headers.entry(REQUEST_ID_KEY).or_insert_with(|| self.next_id()).clone();
         head.headers.entry(CORRELATION_ID_KEY).or_insert(id);
-        let is_idempotent = kind == Traffic::Read || self.options.is_idempotent(head.uri.path());
-        let retries = Retries::new(self.options.hold);
-        let call = Call { head, body, target, path, deadline, record, is_idempotent, retries };
+        let is_idempotent = kind == Traffic::Read || calls.options.is_idempotent(head.uri.path());
+        let retries = Retries::new(calls.options.hold);
+        let effect = Effect::default();
+        let call = Call { head, body, target, path, deadline, record, is_idempotent, retries, age, effect };
         match kind {
-            Traffic::Read => Read::new(self, call, attempts).respond().await,
-            Traffic::Write => Write::new(self, call, attempts).respond().await,
+            Traffic::Read => Read::new(Arc::clone(&self.protocols), call).respond().await,
+            Traffic::Write => Write::new(Arc::clone(&self.protocols), call).respond().await,
         }
-    }
-
-    /// The repository that a call is for.
-    async fn target(
-        &self,
-        head: &Parts,
-        body: &ReplayBody,
-        deadline: Option<Instant>,
-    ) -> Result<(Target, RelativePath), Status> {
-        let virtual_storage = target::virtual_storage(&head.headers, &self.supervisor.config())?;
-        let text = match (target::value(&head.headers, &self.options.path_key)?, &self.options.field) {
-            (None, Some(field)) => tokio::select! {
-                biased;
-                text = field::first_text(body, &head.headers, field.numbers()) => text?,
-                why = self.interruption(deadline, Phase::EndsReads) => return Err(why.status(false)),
-            },
-            (text, _) => text,
-        };
-        let path = target::relative(&text.ok_or_else(|| target::missing(&self.options))?)?;
-        Ok((Target::Path(virtual_storage, path.clone()), path))
     }
 
     fn next_id(&self) -> HeaderValue {
         encoded(&format!("{:016x}{:016x}", self.id_prefix, self.ids.fetch_add(1, Ordering::Relaxed)))
     }
+}
+
+/// Serves the calls of one connection.
+pub(super) fn serve_calls(
+    socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    service: Arc<Service>,
+) -> impl GracefulConnection<Error = hyper::Error> + Send {
+    let service = service_fn(move |request: http::Request<Incoming>| {
+        let service = Arc::clone(&service);
+        // The future is large, and would be copied several times on its way into a task.
+        Box::pin(async move { Ok::<_, Infallible>(service.respond(request.map(Body::new)).await) })
+    });
+    http2::Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        // More than the limit, so that a call beyond it gets a status that names it.
+        .max_header_list_size(4 * metadata::METADATA_MAX as u32)
+        .max_pending_accept_reset_streams(CANCELLED_MAX)
+        // The default is a total for the connection's life, after which all its calls fail.
+        .max_local_error_reset_streams(None)
+        .auto_date_header(false)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .serve_connection(TokioIo::new(WriteCoalescer::new(socket)), service)
+}
+
+/// The repository that a call is for.
+async fn find_target(
+    calls: &Calls,
+    head: &Parts,
+    body: &ReplayBody,
+    deadline: Option<Instant>,
+) -> Result<(Target, RelativePath), Status> {
+    let virtual_storage = target::virtual_storage(&head.headers, &calls.supervisor.config())?;
+    let text = match (target::value(&head.headers, &calls.options.path_key)?, &calls.options.field) {
+        (None, Some(field)) => tokio::select! {
+            biased;
+            text = field::first_text(body, &head.headers, field.numbers()) => text?,
+            why = calls.interruption(deadline, Phase::EndsReads) => return Err(why.status(false)),
+        },
+        (text, _) => text,
+    };
+    let path = target::relative(&text.ok_or_else(|| target::missing(&calls.options))?)?;
+    Ok((Target::Path(virtual_storage, path.clone()), path))
 }
 
 /// Refuses quorate's own services in any spelling: the router would sign the call with the epoch and the token. And paths that a node

@@ -1,15 +1,17 @@
 //! Health checks and reflection: the only calls that are for no repository.
 
-use super::{
-    Phase,
-    call::Interruption,
+use crate::{
+    call::{
+        Interruption, Phase,
+        context::Calls,
+        nodes::{Lane, SHARED_METADATA_MAX},
+        replay::ReplayBody,
+        response::{self, Ending, Next, Response},
+    },
     field, metadata,
-    nodes::{Lane, SHARED_METADATA_MAX},
-    reflection,
+    protocols::Protocols,
+    reflection::{self, is_internal},
     refusal::{self, NO_NODE},
-    replay::ReplayBody,
-    response::{self, Ending, Next, Response},
-    service::{Calls, Shared, is_internal},
 };
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, request::Parts};
@@ -27,11 +29,11 @@ const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct OwnHealth(HealthServer<HealthService>);
 
 impl OwnHealth {
-    pub(super) fn new(shared: &Shared) -> Self {
+    pub(super) fn new(Protocols { calls, sidecar_routes, .. }: &Protocols) -> Self {
         let (reporter, _) = tonic_health::server::health_reporter();
-        let (health, supervisor, mut phases) = (reporter.clone(), shared.supervisor.clone(), shared.phases.clone());
-        let (stale_reads, mut reached) = (shared.options.stale_reads, supervisor.watch_healthy_nodes());
-        let routes = std::sync::Arc::clone(&shared.routes);
+        let (health, supervisor, mut phases) = (reporter.clone(), calls.supervisor.clone(), calls.phases.clone());
+        let (stale_reads, mut reached) = (calls.options.stale_reads, supervisor.watch_healthy_nodes());
+        let routes = std::sync::Arc::clone(&sidecar_routes.cache);
         tokio::spawn(async move {
             let (mut ended, mut reported) = (pin!(supervisor.until_ended()), ServingStatus::Serving);
             while *phases.borrow() == Phase::Runs {
@@ -58,34 +60,37 @@ impl OwnHealth {
     }
 }
 
-impl Calls {
-    /// The router reports its own health. All else is about the nodes' services, so any healthy node responds.
-    pub(super) async fn standard_call(&self, head: Parts, body: ReplayBody) -> Result<http::Response<Body>, Status> {
-        let method = head.uri.path().strip_prefix(HEALTH).map(str::to_owned);
-        let mut is_own = false;
-        if matches!(method.as_deref(), Some("Check" | "Watch")) {
-            let service = field::first_text(&body, &head.headers, &[1]).await?;
-            is_own = service.is_none_or(|service| is_internal(&service));
-        }
-        let lane = if metadata::size(&head.headers) > SHARED_METADATA_MAX { Lane::Alone } else { Lane::Long };
-        let request = http::Request::from_parts(head, body.replay().unwrap_or_default());
-        if is_own {
-            let Ok(response) = self.health.0.clone().call(request).await;
-            return Ok(response);
-        }
-        let nodes = self.supervisor.nodes();
-        let node = nodes.iter().find(|node| node.is_healthy() && self.supervisor.ended().is_none());
-        let node = node.ok_or_else(|| refusal::status(Code::Unavailable, NO_NODE, "no node is healthy"))?;
-        let (mut connection, slot) = self.nodes.connection(node, lane, false)?;
-        let responded = async {
-            poll_fn(|cx| connection.poll_ready(cx)).await?;
-            Response::begin(connection.call(request).await?, slot).await
-        };
-        let response = responded.await.map_err(refusal::broken)?;
-        let interruption = Box::pin(self.interruption(None, Phase::Stops));
-        let response = response.pass_on(Passing { _body: body, interruption }).await;
-        Ok(if method.is_some() { response } else { reflection::without_internal(response) })
+/// The router reports its own health. All else is about the nodes' services, so any healthy node responds.
+pub(super) async fn respond(
+    calls: &Calls,
+    health: &OwnHealth,
+    head: Parts,
+    body: ReplayBody,
+) -> Result<http::Response<Body>, Status> {
+    let method = head.uri.path().strip_prefix(HEALTH).map(str::to_owned);
+    let mut is_own = false;
+    if matches!(method.as_deref(), Some("Check" | "Watch")) {
+        let service = field::first_text(&body, &head.headers, &[1]).await?;
+        is_own = service.is_none_or(|service| is_internal(&service));
     }
+    let lane = if metadata::size(&head.headers) > SHARED_METADATA_MAX { Lane::Alone } else { Lane::Long };
+    let request = http::Request::from_parts(head, body.replay().unwrap_or_default());
+    if is_own {
+        let Ok(response) = health.0.clone().call(request).await;
+        return Ok(response);
+    }
+    let nodes = calls.supervisor.nodes();
+    let node = nodes.iter().find(|node| node.is_healthy() && calls.supervisor.ended().is_none());
+    let node = node.ok_or_else(|| refusal::status(Code::Unavailable, NO_NODE, "no node is healthy"))?;
+    let (mut connection, slot) = calls.nodes.connection(node, lane, false)?;
+    let responded = async {
+        poll_fn(|cx| connection.poll_ready(cx)).await?;
+        Response::begin(connection.call(request).await?, slot).await
+    };
+    let response = responded.await.map_err(refusal::broken)?;
+    let interruption = Box::pin(calls.interruption(None, Phase::Stops));
+    let response = response.pass_on(Passing { _body: body, interruption }).await;
+    Ok(if method.is_some() { response } else { reflection::without_internal(response) })
 }
 
 /// A response that passes as it is.

@@ -1,6 +1,7 @@
 //! Which repository a call is for, by its metadata.
 
 use super::{
+    metadata::VIRTUAL_STORAGE,
     options::RouterOptions,
     refusal::{self, PATH_MISSING},
 };
@@ -11,9 +12,6 @@ use quorate::{
     rules::ids::{RelativePath, VirtualStorage},
 };
 use tonic::{Code, Status};
-
-/// Names the virtual storage, if there are several.
-pub(super) const VIRTUAL_STORAGE: &str = "quorate-virtual-storage";
 
 /// The text of a metadata key, which may be percent-encoded.
 pub(super) fn value(headers: &HeaderMap, key: &str) -> Result<Option<String>, Status> {

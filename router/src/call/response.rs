@@ -17,8 +17,8 @@ const HEAD_MAX: Duration = Duration::from_millis(100);
 const HELD_MAX: usize = 4 * 1_024 * 1_024;
 
 /// A response, as far as it has arrived.
-pub(super) struct Response {
-    pub(super) head: Parts,
+pub(crate) struct Response {
+    pub(crate) head: Parts,
     frames: VecDeque<Bytes>,
     rest: TrackedBody<Body>,
     /// The trailers, once the response has ended.
@@ -28,14 +28,14 @@ pub(super) struct Response {
 }
 
 /// What comes next in a response.
-pub(super) enum Next {
+pub(crate) enum Next {
     Data(Bytes),
     /// It has ended with these trailers, or has broken off.
     End(Result<HeaderMap, Status>),
 }
 
 /// The rest of a call whose response is on its way to the client.
-pub(super) trait Ending: Send + Sized + 'static {
+pub(crate) trait Ending: Send + Sized + 'static {
     /// What comes next. The router may end the response itself.
     fn next(&mut self, response: &mut Response) -> impl Future<Output = Next> + Send;
     /// The trailers for the client. An error resets its stream instead.
@@ -48,7 +48,7 @@ pub(super) trait Ending: Send + Sized + 'static {
 
 impl Response {
     /// Waits for the first message or the status; for the end if the node has the whole response.
-    pub(super) async fn begin(response: http::Response<TrackedBody<Body>>, slot: Slot) -> Result<Response, Status> {
+    pub(crate) async fn begin(response: http::Response<TrackedBody<Body>>, slot: Slot) -> Result<Response, Status> {
         let (head, rest) = response.into_parts();
         let (frames, position) = Default::default();
         let mut response = Response { head, frames, rest, trailers: None, position, _slot: slot };
@@ -79,7 +79,7 @@ impl Response {
     }
 
     /// Waits for the end of the response, unless it is too long to be held back.
-    pub(super) async fn finish(&mut self) -> Result<(), Status> {
+    pub(crate) async fn finish(&mut self) -> Result<(), Status> {
         let mut held: usize = self.frames.iter().map(Bytes::len).sum();
         while self.trailers.is_none() && held <= HELD_MAX {
             self.receive().await?;
@@ -89,17 +89,17 @@ impl Response {
     }
 
     /// Removes a key of the headers that is not for the client.
-    pub(super) fn remove(&mut self, key: &str) {
+    pub(crate) fn remove(&mut self, key: &str) {
         [&mut self.head.headers].into_iter().chain(&mut self.trailers).for_each(|headers| _ = headers.remove(key));
     }
 
     /// The trailers, if the response has ended.
-    pub(super) fn trailers(&self) -> Option<&HeaderMap> {
+    pub(crate) fn trailers(&self) -> Option<&HeaderMap> {
         self.trailers.as_ref()
     }
 
     /// Can be cancelled without loss.
-    pub(super) async fn next(&mut self) -> Next {
+    pub(crate) async fn next(&mut self) -> Next {
         loop {
             if let Some(data) = self.frames.pop_front() {
                 self.position.advance(&data);
@@ -115,12 +115,12 @@ impl Response {
     }
 
     /// Whether the client has a part of a message.
-    pub(super) fn is_within_message(&self) -> bool {
+    pub(crate) fn is_within_message(&self) -> bool {
         self.position != MessagePosition::default()
     }
 
     /// Passes the response on in the shape that it has.
-    pub(super) async fn pass_on(mut self, ending: impl Ending) -> http::Response<Body> {
+    pub(crate) async fn pass_on(mut self, ending: impl Ending) -> http::Response<Body> {
         if self.is_trailers_only() {
             let headers = self.trailers.take().unwrap_or_default();
             let mut trailers = ending.end(Ok(headers), &mut self).await.unwrap_or_else(|status| trailers(&status));
@@ -141,17 +141,17 @@ impl Response {
 }
 
 /// The code in trailers.
-pub(super) fn code(trailers: &HeaderMap) -> Code {
+pub(crate) fn code(trailers: &HeaderMap) -> Code {
     trailers.get(Status::GRPC_STATUS).map_or(Code::Unknown, |code| Code::from_bytes(code.as_bytes()))
 }
 
 /// The status in trailers.
-pub(super) fn status(trailers: &HeaderMap) -> Status {
+pub(crate) fn status(trailers: &HeaderMap) -> Status {
     Status::from_header_map(trailers).unwrap_or_else(|| Status::unknown("the node sent no status"))
 }
 
 /// A status as trailers.
-pub(super) fn trailers(status: &Status) -> HeaderMap {
+pub(crate) fn trailers(status: &Status) -> HeaderMap {
     let mut headers = HeaderMap::new();
     // Fails only for a message that is no header, which tonic encodes.
     let _ = status.add_header(&mut headers);
@@ -160,7 +160,7 @@ pub(super) fn trailers(status: &Status) -> HeaderMap {
 
 /// The error that resets a client's stream, so that it reports UNAVAILABLE. After a part of a message grpc-go would ignore trailers, and
 /// report INTERNAL. Only for reads: a client may retry the call.
-pub(super) fn reset_as_unavailable(mut status: Status) -> Status {
+pub(crate) fn reset_as_unavailable(mut status: Status) -> Status {
     status.set_source(Arc::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
     status
 }

@@ -27,10 +27,10 @@ const SHORT_MAX: usize = 64 * 1_024;
 
 /// Number of bytes in the buffers of all requests.
 #[derive(Debug, Clone, Default)]
-pub(super) struct BufferedTotal(Arc<AtomicUsize>);
+pub(crate) struct BufferedTotal(Arc<AtomicUsize>);
 
 /// The body of a client's request. Dropping it fails the current attempt, unless that has taken all of it.
-pub(super) struct ReplayBody(Arc<Mutex<Buffer>>);
+pub(crate) struct ReplayBody(Arc<Mutex<Buffer>>);
 
 struct Buffer {
     source: Body,
@@ -59,21 +59,21 @@ struct Attempt {
 }
 
 /// The beginning of a request.
-pub(super) struct Prefix {
-    pub(super) frames: Vec<Bytes>,
+pub(crate) struct Prefix {
+    pub(crate) frames: Vec<Bytes>,
     /// Whether the request has no more.
-    pub(super) is_complete: bool,
+    pub(crate) is_complete: bool,
 }
 
 impl ReplayBody {
-    pub(super) fn new(source: Body, total: BufferedTotal) -> Self {
+    pub(crate) fn new(source: Body, total: BufferedTotal) -> Self {
         let (frames, attempt) = Default::default();
         let buffer = Buffer { source, end: None, frames, bytes: 0, total, retains: true, is_whole: true, attempt };
         Self(Arc::new(Mutex::new(buffer)))
     }
 
     /// The body of the next attempt. `None`: an earlier one has taken frames that were not kept.
-    pub(super) fn replay(&self) -> Option<Body> {
+    pub(crate) fn replay(&self) -> Option<Body> {
         let number = {
             let mut buffer = lock(&self.0);
             buffer.withdraw();
@@ -82,30 +82,30 @@ impl ReplayBody {
         Some(Body::new(AttemptBody { buffer: Arc::clone(&self.0), number }))
     }
 
-    pub(super) fn can_replay(&self) -> bool {
+    pub(crate) fn can_replay(&self) -> bool {
         lock(&self.0).is_whole
     }
 
     /// Whether the node of the current attempt may have received a message, or the end of the request. Without either it cannot have
     /// applied the call.
-    pub(super) fn is_delivered(&self) -> bool {
+    pub(crate) fn is_delivered(&self) -> bool {
         lock(&self.0).attempt.has_taken
     }
 
     /// Ends the current attempt. Returns what [`is_delivered`](Self::is_delivered) said last.
-    pub(super) fn withdraw(&self) -> bool {
+    pub(crate) fn withdraw(&self) -> bool {
         lock(&self.0).withdraw()
     }
 
     /// The current attempt is the last one: frees the frames that it has taken.
-    pub(super) fn commit(&self) {
+    pub(crate) fn commit(&self) {
         let mut buffer = lock(&self.0);
         buffer.retains = false;
         buffer.release();
     }
 
     /// Whether the request is short and has arrived as a whole. Does not wait. Only between attempts.
-    pub(super) async fn is_short(&self) -> bool {
+    pub(crate) async fn is_short(&self) -> bool {
         poll_fn(|cx| {
             let mut buffer = lock(&self.0);
             while buffer.bytes <= SHORT_MAX && buffer.poll_source(cx) == Poll::Ready(true) {}
@@ -115,12 +115,12 @@ impl ReplayBody {
     }
 
     /// Reads at least this many bytes ahead, unless the request ends before. Only before the first attempt.
-    pub(super) async fn prefix(&self, bytes: usize) -> Result<Prefix, Status> {
+    pub(crate) async fn prefix(&self, bytes: usize) -> Result<Prefix, Status> {
         poll_fn(|cx| {
             let mut buffer = lock(&self.0);
             while buffer.bytes < bytes && ready!(buffer.poll_source(cx)) {
                 if buffer.bytes > SHORT_MAX && buffer.total.0.load(Ordering::Relaxed) > READ_AHEAD_TOTAL_MAX {
-                    return Poll::Ready(Err(super::refusal::too_much_read_ahead(READ_AHEAD_TOTAL_MAX)));
+                    return Poll::Ready(Err(crate::refusal::too_much_read_ahead(READ_AHEAD_TOTAL_MAX)));
                 }
             }
             let is_complete = buffer.end.clone().transpose()?.is_some();

@@ -1,124 +1,106 @@
-//! What reads and writes have in common: one attempt at a node, the wait before the next, and the deadline.
+//! What both protocols do with a call: one attempt at a node, the wait before the next, and the deadline.
 
 use super::{
-    Phase,
+    Age, BACKOFF_MAX, BACKOFF_MIN, Call, Effect, Failed, Interruption, Phase, Retries,
+    create::Creations,
+    failing::FailingPrimaries,
+    nodes::{Lane, Nodes, SHARED_METADATA_MAX},
+    record::Record,
+    replay::{BufferedTotal, ReplayBody},
+    response::Response,
+};
+use crate::{
+    background::Background,
     decision::{self, Decision, Facts, Failure, Wait},
     metadata::{self, PATH_KEY, Route, encoded},
-    nodes::{Lane, SHARED_METADATA_MAX},
-    record::Record,
-    refusal::{self, REPOSITORY_NOT_FOUND},
-    replay::ReplayBody,
-    response::Response,
-    service::Calls,
+    options::RouterOptions,
+    refusal,
+    waiting::Waiting,
 };
 use futures_util::future::{OptionFuture, pending};
-use http::request::Parts;
 use http_body_util::Full;
 use quorate::{
-    Error,
+    Error, Supervisor,
     actors::NodeHandle,
-    rules::{election::Target, epoch::Epoch, health::error_tracker::Traffic, ids::RelativePath},
+    rules::{election::Target, health::error_tracker::Traffic},
     telemetry::Meter,
     transport::grpc::{NodeChannel, never_arrived, span::Span},
 };
-use std::{future::poll_fn, time::Duration};
-use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Code, Status, body::Body, codegen::Bytes};
+use std::{future::poll_fn, ops::Deref, sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
+use tonic::{Status, body::Body, codegen::Bytes};
 use tower::Service as _;
 
-/// The first pause before a retry. A new primary ends a pause.
-const BACKOFF_MIN: Duration = Duration::from_millis(5);
-pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(100);
-
-/// One call of a client.
-pub(super) struct Call {
-    pub(super) head: Parts,
-    pub(super) body: ReplayBody,
-    pub(super) target: Target,
-    pub(super) path: RelativePath,
-    /// When its client gives up.
-    pub(super) deadline: Option<Instant>,
-    pub(super) record: Record,
-    /// Whether it is a read, or a write that may be applied twice.
-    pub(super) is_idempotent: bool,
-    pub(super) retries: Retries,
+/// What all threads share.
+#[derive(Clone)]
+pub(crate) struct Shared {
+    pub(crate) supervisor: Supervisor,
+    pub(crate) options: Arc<RouterOptions>,
+    /// Where the database is changed. It ends after the router's threads.
+    pub(crate) background: Background,
+    pub(crate) creations: Arc<Creations>,
+    pub(crate) failing: Arc<FailingPrimaries>,
+    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) buffered: BufferedTotal,
+    pub(crate) phases: watch::Receiver<Phase>,
 }
 
-/// How long a call may still be retried.
-pub(super) struct Retries {
-    /// When the router gives up to find a node.
-    until: Instant,
-    /// When the current attempt was sent.
-    sent: Option<Instant>,
-    /// The time of the longest attempt. It is not taken from `hold`, or no long call could be retried.
-    longest: Duration,
-    backoff: Duration,
-    /// The latest epoch whose primary has ended a pause. It ends no second one: the next attempt may not go there, or fail there.
-    awaited: Option<Epoch>,
-}
-
-impl Retries {
-    pub(super) fn new(hold: Duration) -> Self {
-        Self { until: Instant::now() + hold, sent: None, longest: Duration::ZERO, backoff: BACKOFF_MIN, awaited: None }
-    }
-}
-
-/// A failed attempt.
-pub(super) struct Failed {
-    pub(super) status: Status,
-    pub(super) failure: Failure,
-    pub(super) wait: Wait,
-}
-
-impl Failed {
-    pub(super) fn new(failure: Failure, status: Status) -> Self {
-        Self { status, failure, wait: Wait::Backoff }
-    }
-
-    /// The supervisor could not name a node.
-    pub(super) fn of(error: &Error, path: &RelativePath) -> Self {
-        if error.is_retryable() {
-            return Self { status: refusal::of(error), failure: Failure::Refused, wait: Wait::Primary };
-        }
-        let Error::RepositoryNotFound = error else { return Self::new(Failure::Final, refusal::of(error)) };
-        let message = format!(
-            "repository {:?} is not recorded: add it with `quorate repo add {} --reason TEXT`, or set `create = true` for the \
-             router, so that the first write adds it",
-            path.as_str(),
-            refusal::quoted(path.as_str())
-        );
-        Self::new(Failure::Final, refusal::status(Code::NotFound, REPOSITORY_NOT_FOUND, message))
-    }
-}
-
-/// Why the router ends a call that still runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Interruption {
-    Deadline,
-    Stop,
-}
-
-impl Interruption {
-    /// `may_be_applied`: whether the call is a write that may have had an effect.
-    pub(super) fn status(self, may_be_applied: bool) -> Status {
-        match (self, may_be_applied) {
-            (Interruption::Deadline, _) => refusal::deadline_exceeded(),
-            (Interruption::Stop, true) => refusal::outcome_unknown(Status::aborted("the router has stopped")),
-            (Interruption::Stop, false) => refusal::stops(),
+impl Shared {
+    pub(crate) fn new(
+        supervisor: Supervisor,
+        options: RouterOptions,
+        phases: watch::Receiver<Phase>,
+        background: Background,
+    ) -> Self {
+        Self {
+            creations: Arc::new(Creations::new(supervisor.clone(), background.clone())),
+            failing: Arc::new(FailingPrimaries::new(supervisor.clone(), background.clone(), &options)),
+            waiting: Arc::new(Waiting::new(supervisor.meter().clone())),
+            supervisor,
+            options: Arc::new(options),
+            background,
+            buffered: BufferedTotal::default(),
+            phases,
         }
     }
 }
 
-impl Call {
-    /// Whether the client's deadline has passed. Timers of the node and of the connection then end the call with other codes.
-    pub(super) fn is_expired(&self) -> bool {
-        self.deadline.is_some_and(|deadline| deadline <= Instant::now())
+/// Sends the calls of one thread, over connections of its own.
+pub(crate) struct Calls {
+    shared: Shared,
+    pub(crate) nodes: Nodes,
+}
+
+impl Deref for Calls {
+    type Target = Shared;
+    fn deref(&self) -> &Shared {
+        &self.shared
     }
 }
 
 impl Calls {
+    /// Must be called within the thread's runtime.
+    pub(crate) fn new(shared: Shared) -> Self {
+        Self { nodes: Nodes::new(shared.supervisor.clone()), shared }
+    }
+
+    /// The failure of a call that needs the primary, and whose lookup has failed. An outdated primary is replaced as soon as the node of
+    /// an up-to-date replica is voted up.
+    pub(crate) async fn without_fit_primary(&self, call: &Call, error: &Error) -> Failed {
+        if matches!(error, Error::PrimaryOutdated { .. })
+            && let Ok(read) = self.supervisor.repository(&call.target).await
+            && !read.facts.up_to_date().is_empty()
+        {
+            return Failed::new(Failure::Pending, refusal::of(error));
+        }
+        Failed::of(error, &call.path)
+    }
+
     /// A call of the router itself, with one empty message. It is not counted in metrics.
-    pub(super) fn own_call(&self, method: &'static str, target: &Target) -> Option<Call> {
+    pub(crate) fn own_call(&self, method: &'static str, target: &Target) -> Option<Call> {
         let Target::Path(_, path) = target else { return None };
         let request = http::Request::post(method).header("content-type", "application/grpc").header("te", "trailers");
         let (head, ()) = request.header(PATH_KEY, encoded(path.as_str())).body(()).ok()?.into_parts();
@@ -132,11 +114,13 @@ impl Calls {
             record: Record::new(Meter::default(), Span::default(), Traffic::Write),
             is_idempotent: true,
             retries: Retries::new(Duration::ZERO),
+            age: Age { arrived: Instant::now(), given: None },
+            effect: Effect::default(),
         })
     }
 
     /// Returns at the deadline, or when the router's stop has reached this phase.
-    pub(super) fn interruption(
+    pub(crate) fn interruption(
         &self,
         deadline: Option<Instant>,
         at: Phase,
@@ -157,7 +141,7 @@ impl Calls {
     }
 
     /// Sends the call to a node. Returns the beginning of the response.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         call: &mut Call,
         node: &NodeHandle<NodeChannel>,
@@ -203,7 +187,7 @@ impl Calls {
 
     /// Waits until the call can be retried, or returns the error for its client. `may_be_applied`: whether it is a write that any
     /// attempt may have applied.
-    pub(super) async fn before_retry(
+    pub(crate) async fn before_retry(
         &self,
         call: &mut Call,
         failed: Failed,

@@ -33,7 +33,7 @@ const HURRY: Duration = Duration::from_millis(10);
 
 /// Calls of different lanes never share a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(crate) enum Lane {
     /// Short reads. A node may close a connection on which many calls are cancelled, which must not end writes.
     Reads,
     /// Short writes.
@@ -45,16 +45,16 @@ pub(super) enum Lane {
 }
 
 /// Size of metadata that all common servers either accept, or refuse without harm to other calls.
-pub(super) const SHARED_METADATA_MAX: usize = 16 * 1_024;
+pub(crate) const SHARED_METADATA_MAX: usize = 16 * 1_024;
 
 /// One of the streams that a connection may have, until it is dropped.
-pub(super) struct Slot {
+pub(crate) struct Slot {
     _taken: Arc<()>,
 }
 
 /// The open connections. Clones share them.
 #[derive(Clone)]
-pub(super) struct Nodes {
+pub(crate) struct Nodes {
     supervisor: Supervisor,
     /// The nodes that pass this supervisor's own health checks.
     reached: watch::Receiver<Arc<BTreeSet<NodeId>>>,
@@ -102,7 +102,7 @@ fn choose(pool: &[Pooled], lane: Lane) -> Option<usize> {
 }
 
 impl Nodes {
-    pub(super) fn new(supervisor: Supervisor) -> Self {
+    pub(crate) fn new(supervisor: Supervisor) -> Self {
         let nodes = Self { reached: supervisor.watch_healthy_nodes(), supervisor, open: Arc::default() };
         tokio::spawn(nodes.clone().end_calls());
         nodes
@@ -114,7 +114,7 @@ impl Nodes {
 
     /// A connection to a node with room for one more call. Opens new ones after a reload with another address or token. `is_retried`: the
     /// call waits for the node, which may just have returned.
-    pub(super) fn connection(
+    pub(crate) fn connection(
         &self,
         node: &NodeHandle<NodeChannel>,
         lane: Lane,
@@ -150,14 +150,14 @@ impl Nodes {
     }
 
     /// Further calls get new connections, because one has led to another node.
-    pub(super) fn reconnect(&self, node: &NodeId) {
+    pub(crate) fn reconnect(&self, node: &NodeId) {
         for pooled in self.open().get(node).into_iter().flat_map(|known| known.lanes.iter().flatten()) {
             pooled.link.probe.reconnect();
         }
     }
 
     /// Whether the quorum considers the node down, or this supervisor does not reach it.
-    pub(super) fn is_down(&self, node: &NodeId) -> bool {
+    pub(crate) fn is_down(&self, node: &NodeId) -> bool {
         !self.reached.borrow().contains(node)
             || self.supervisor.health_consensus().is_some_and(|consensus| consensus.verdict(node) == Verdict::Unhealthy)
     }

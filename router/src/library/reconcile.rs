@@ -3,12 +3,10 @@
 //! Any later write does that, because a replica that differs refuses it and is recorded as outdated. So if none comes, the router sends one
 //! that changes nothing, `quorate.node.v1.Node/Reconcile`, until the database acknowledges it.
 
-use super::{
-    acknowledge::{Attempt, Uncounted},
-    call::Call,
+use super::attempt::{Attempt, Unacknowledged, confirmed_primary, record, send_write};
+use crate::{
+    call::{Call, context::Calls, response},
     decision::Failure,
-    response,
-    service::Calls,
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use quorate::{
@@ -45,7 +43,7 @@ const PENDING_MAX: usize = 100_000;
 
 /// The repositories whose replicas may differ.
 #[derive(Default)]
-pub(super) struct Reconciler {
+pub(crate) struct Reconciler {
     pending: Mutex<Pending>,
     added: Notify,
 }
@@ -102,26 +100,89 @@ impl Reconciler {
     }
 
     /// Reconciles repositories until the supervisor ends.
-    pub(super) async fn run(calls: Arc<Calls>) {
-        let (this, mut attempts) = (&calls.reconciler, FuturesUnordered::new());
+    pub(super) async fn run(self: Arc<Self>, calls: Arc<Calls>) {
+        let mut attempts = FuturesUnordered::new();
         let mut ended = pin!(calls.supervisor.until_ended());
         loop {
             tokio::select! {
                 biased;
                 _ = &mut ended => return,
                 Some(target) = attempts.next() => {
-                    let mut pending = this.pending();
+                    let mut pending = self.pending();
                     if pending.keeps(&target) {
                         pending.queue.push_back((Instant::now() + PAUSE, target));
                     }
                 }
-                target = this.next(), if attempts.len() < CONCURRENCY => attempts.push(async {
+                target = self.next(), if attempts.len() < CONCURRENCY => attempts.push(async {
                     let began = Instant::now();
-                    if timeout(ATTEMPT_MAX, reconcile(&calls, &target)).await.is_ok_and(|ended| ended != Ended::Failed) {
-                        this.settle(&target, began);
+                    let ended = timeout(ATTEMPT_MAX, self.reconcile(&calls, &target)).await;
+                    if ended.is_ok_and(|ended| ended != Ended::Failed) {
+                        self.settle(&target, began);
                     }
                     target
                 }),
+            }
+        }
+    }
+
+    /// Has the replicas copy a primary that has applied a write, until that gives the write its quorum. Returns false when it cannot.
+    pub(super) async fn copy_write(&self, calls: &Calls, target: &Target, primary: &Arc<Primary>) -> bool {
+        while let Some(call) = calls.own_call(METHOD, target) {
+            match self.reconcile_at(calls, call, Arc::clone(primary)).await {
+                Ended::Failed => sleep(SHORT_PAUSE).await,
+                ended => return ended == Ended::Acknowledged,
+            }
+            if !calls.supervisor.primary(target).await.is_ok_and(|now| now.epoch == primary.epoch) {
+                break;
+            }
+        }
+        false
+    }
+
+    async fn reconcile(&self, calls: &Calls, target: &Target) -> Ended {
+        let Some(call) = calls.own_call(METHOD, target) else { return Ended::Hopeless };
+        let Ok(primary) = confirmed_primary(calls, &call, false).await else {
+            let is_gone = matches!(calls.supervisor.primary(target).await, Err(Error::RepositoryNotFound));
+            return if is_gone { Ended::Hopeless } else { Ended::Failed };
+        };
+        self.reconcile_at(calls, call, primary).await
+    }
+
+    async fn reconcile_at(&self, calls: &Calls, mut call: Call, primary: Arc<Primary>) -> Ended {
+        let mut attempt = Attempt::new(Arc::clone(&primary));
+        let mut response = match send_write(calls, &mut call, &mut attempt).await {
+            Ok(response) => response,
+            Err(failed) => return if failed.failure == Failure::Final { Ended::Hopeless } else { Ended::Failed },
+        };
+        let finished = response.finish().await;
+        let (Ok(()), Some(trailers)) = (finished, response.trailers()) else { return Ended::Failed };
+        let status = response::status(trailers);
+        match status.code() {
+            Code::Ok => match record(calls, &attempt, [trailers, &response.head.headers]).await {
+                Ok(()) => {
+                    self.settle(&call.target, attempt.began);
+                    Ended::Acknowledged
+                }
+                Err(Unacknowledged::NoStorages) => Ended::Hopeless,
+                Err(Unacknowledged::Refused(error)) => {
+                    if attempt.has_failed_to_replicate(&error) {
+                        calls.failing.failed(&attempt.primary, attempt.began, WriteFailure::Replication);
+                    }
+                    Ended::Failed
+                }
+            },
+            Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::FailedPrecondition => Ended::Failed,
+            _ if FenceRefusal::refused_by(&status).is_some() => Ended::Failed,
+            _ => {
+                if self.pending().unable.insert(primary.storage.clone()) {
+                    let (node, status) = (primary.storage.as_str(), status.message());
+                    tracing::warn!(
+                        node,
+                        status,
+                        "the node does not reconcile replicas after writes that were not acknowledged"
+                    );
+                }
+                Ended::Hopeless
             }
         }
     }
@@ -145,65 +206,4 @@ enum Ended {
     Failed,
     /// No later one would succeed.
     Hopeless,
-}
-
-impl Calls {
-    /// Has the replicas copy a primary that has applied a write, until that gives the write its quorum. Returns false when it cannot.
-    pub(super) async fn copy_write(&self, target: &Target, primary: &Arc<Primary>) -> bool {
-        while let Some(call) = self.own_call(METHOD, target) {
-            match reconcile_at(self, call, Arc::clone(primary)).await {
-                Ended::Failed => sleep(SHORT_PAUSE).await,
-                ended => return ended == Ended::Acknowledged,
-            }
-            if !self.supervisor.primary(target).await.is_ok_and(|now| now.epoch == primary.epoch) {
-                break;
-            }
-        }
-        false
-    }
-}
-
-async fn reconcile(calls: &Calls, target: &Target) -> Ended {
-    let Some(call) = calls.own_call(METHOD, target) else { return Ended::Hopeless };
-    let Ok(primary) = calls.confirmed_primary(&call, false).await else {
-        let is_gone = matches!(calls.supervisor.primary(target).await, Err(Error::RepositoryNotFound));
-        return if is_gone { Ended::Hopeless } else { Ended::Failed };
-    };
-    reconcile_at(calls, call, primary).await
-}
-
-async fn reconcile_at(calls: &Calls, mut call: Call, primary: Arc<Primary>) -> Ended {
-    let mut attempt = Attempt::new(Arc::clone(&primary));
-    let mut response = match calls.send_write(&mut call, &mut attempt).await {
-        Ok(response) => response,
-        Err(failed) => return if failed.failure == Failure::Final { Ended::Hopeless } else { Ended::Failed },
-    };
-    let finished = response.finish().await;
-    let (Ok(()), Some(trailers)) = (finished, response.trailers()) else { return Ended::Failed };
-    let status = response::status(trailers);
-    match status.code() {
-        Code::Ok => match calls.record(&call.target, &attempt, [trailers, &response.head.headers]).await {
-            Ok(()) => Ended::Acknowledged,
-            Err(Uncounted::NoStorages) => Ended::Hopeless,
-            Err(Uncounted::Refused(error)) => {
-                if attempt.has_failed_to_replicate(&error) {
-                    calls.write_failed(&attempt, WriteFailure::Replication);
-                }
-                Ended::Failed
-            }
-        },
-        Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::FailedPrecondition => Ended::Failed,
-        _ if FenceRefusal::refused_by(&status).is_some() => Ended::Failed,
-        _ => {
-            if calls.reconciler.pending().unable.insert(primary.storage.clone()) {
-                let (node, status) = (primary.storage.as_str(), status.message());
-                tracing::warn!(
-                    node,
-                    status,
-                    "the node does not reconcile replicas after writes that were not acknowledged"
-                );
-            }
-            Ended::Hopeless
-        }
-    }
 }

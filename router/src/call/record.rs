@@ -10,10 +10,10 @@ use tokio::time::Instant;
 use tonic::Code;
 
 /// One call. Dropped before its end, it counts as cancelled.
-pub(super) struct Record {
+pub(crate) struct Record {
     /// `None`: recorded.
     meter: Option<Meter>,
-    pub(super) span: Span,
+    pub(crate) span: Span,
     kind: &'static str,
     arrived: Instant,
     /// The node that was called last.
@@ -24,7 +24,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(meter: Meter, span: Span, kind: Traffic) -> Self {
+    pub(crate) fn new(meter: Meter, span: Span, kind: Traffic) -> Self {
         let kind = match kind {
             Traffic::Read => "read",
             Traffic::Write => "write",
@@ -41,21 +41,21 @@ impl Record {
     }
 
     /// The call is sent to this node.
-    pub(super) fn sent(&mut self, node: &NodeId) {
+    pub(crate) fn sent(&mut self, node: &NodeId) {
         self.span.attempt(node.storage.as_str());
         self.node = Some(node.clone());
         self.added = self.arrived.elapsed();
     }
 
-    pub(super) fn added(&mut self, more: Duration) {
+    pub(crate) fn added(&mut self, more: Duration) {
         self.added += more;
     }
 
-    pub(super) fn is_retried(&self) -> bool {
+    pub(crate) fn is_retried(&self) -> bool {
         self.is_retried
     }
 
-    pub(super) fn retried(&mut self) {
+    pub(crate) fn retried(&mut self) {
         // A call that has only waited for a primary is sent for the first time.
         if self.node.is_none() {
             return;
@@ -66,7 +66,7 @@ impl Record {
         }
     }
 
-    pub(super) fn end(&mut self, code: Code) {
+    pub(crate) fn end(&mut self, code: Code) {
         std::mem::take(&mut self.span).end(code);
         let meter = self.meter.take();
         let Some(to) = meter.as_ref().and_then(Meter::recorder) else { return };

@@ -3,7 +3,10 @@
 //! An acknowledged write is on a majority of the replicas, and has raised their epoch. So the cached primary has every write while a
 //! majority accepts its epoch. Other replicas may have missed writes since they were cached, and serve no reads.
 
-use super::{metadata::Route, response, service::Calls};
+use crate::{
+    call::{context::Calls, response},
+    metadata::Route,
+};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use quorate::{
     actors::NodeHandle,
@@ -32,7 +35,7 @@ const KEPT_MAX: usize = 100_000;
 
 /// The last confirmation for each repository.
 #[derive(Default)]
-pub(super) struct Confirmations(Mutex<HashMap<Target, Confirmation>>);
+pub(crate) struct Confirmations(Mutex<HashMap<Target, Confirmation>>);
 
 struct Confirmation {
     epoch: Option<Epoch>,
@@ -43,55 +46,54 @@ impl Confirmations {
     fn all(&self) -> MutexGuard<'_, HashMap<Target, Confirmation>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl Calls {
     /// The primary's node, if it is among the reachable `nodes` and a read quorum of them has lately accepted its epoch.
-    pub(super) async fn confirmed_by_read_quorum(
+    pub(super) async fn confirm(
         &self,
+        calls: &Calls,
         target: &Target,
         primary: &Primary,
         nodes: &[NodeHandle<NodeChannel>],
     ) -> Option<NodeHandle<NodeChannel>> {
         let own = nodes.iter().find(|node| *node.storage() == primary.storage)?;
         let asked = Instant::now();
-        let (nodes, needed) = match self.supervisor.read_quorum(target).await {
+        let (nodes, needed) = match calls.supervisor.read_quorum(target).await {
             Ok(needed) => (nodes.to_vec(), needed),
-            Err(_) => self.quorum_of_unknown_replicas(primary)?,
+            Err(_) => quorum_of_unknown_replicas(calls, primary)?,
         };
         if nodes.len() < needed {
             return None;
         }
         let is_valid = |known: &Confirmation| known.epoch == primary.epoch && asked - known.asked < LEASE;
-        if self.confirmed.all().get(target).is_some_and(is_valid) {
+        if self.all().get(target).is_some_and(is_valid) {
             return Some(own.clone());
         }
-        let responses: FuturesUnordered<_> = nodes.iter().map(|node| self.accepts(target, primary, node)).collect();
+        let responses: FuturesUnordered<_> = nodes.iter().map(|node| accepts(calls, target, primary, node)).collect();
         let accepted = responses.filter_map(std::future::ready).take(needed).count();
         if timeout(TIMEOUT, accepted).await.ok()? < needed {
             return None;
         }
-        let mut confirmed = self.confirmed.all();
+        let mut confirmed = self.all();
         if confirmed.len() >= KEPT_MAX {
             confirmed.clear();
         }
         confirmed.insert(target.clone(), Confirmation { epoch: primary.epoch, asked });
         Some(own.clone())
     }
+}
 
-    /// The nodes to ask, and how many must accept. Any two nodes may have taken a write, so that is all but one.
-    fn quorum_of_unknown_replicas(&self, primary: &Primary) -> Option<(Vec<NodeHandle<NodeChannel>>, usize)> {
-        let all = self.supervisor.nodes();
-        let all = all.iter().filter(|node| node.node().virtual_storage == primary.virtual_storage);
-        let needed = all.clone().count().saturating_sub(1).max(1);
-        (needed < ASKED_MAX).then(|| (all.filter(|node| node.is_healthy()).cloned().collect(), needed))
-    }
+/// The nodes to ask, and how many must accept. Any two nodes may have taken a write, so that is all but one.
+fn quorum_of_unknown_replicas(calls: &Calls, primary: &Primary) -> Option<(Vec<NodeHandle<NodeChannel>>, usize)> {
+    let all = calls.supervisor.nodes();
+    let all = all.iter().filter(|node| node.node().virtual_storage == primary.virtual_storage);
+    let needed = all.clone().count().saturating_sub(1).max(1);
+    (needed < ASKED_MAX).then(|| (all.filter(|node| node.is_healthy()).cloned().collect(), needed))
+}
 
-    /// `None` if the node does not respond, or its fence knows a later epoch. A node without a fence accepts every epoch.
-    async fn accepts(&self, target: &Target, primary: &Primary, node: &NodeHandle<NodeChannel>) -> Option<()> {
-        let route = Route::of_read(primary, false);
-        let mut response = self.send(&mut self.own_call(ANNOUNCE, target)?, node, route).await.ok()?;
-        response.finish().await.ok()?;
-        matches!(response::code(response.trailers()?), Code::Ok | Code::Unimplemented).then_some(())
-    }
+/// `None` if the node does not respond, or its fence knows a later epoch. A node without a fence accepts every epoch.
+async fn accepts(calls: &Calls, target: &Target, primary: &Primary, node: &NodeHandle<NodeChannel>) -> Option<()> {
+    let route = Route::of_read(primary, false);
+    let mut response = calls.send(&mut calls.own_call(ANNOUNCE, target)?, node, route).await.ok()?;
+    response.finish().await.ok()?;
+    matches!(response::code(response.trailers()?), Code::Ok | Code::Unimplemented).then_some(())
 }

@@ -1,10 +1,9 @@
 //! Where a call to sidecars goes. They check a route themselves, so an outdated one does no harm: the router keeps the last one of each
 //! repository, and uses it for as long as the database is down.
 
-use super::{
-    call::{Call, Failed},
+use crate::{
+    call::{Call, Failed, context::Calls},
     metadata::{READ_KEY, encoded},
-    service::Calls,
 };
 use futures_util::FutureExt as _;
 use http::HeaderValue;
@@ -32,7 +31,7 @@ const PATIENCE: Duration = Duration::from_millis(50);
 const KEPT_MIN: usize = 100_000;
 
 /// A route, with what a call needs of it.
-pub(super) struct SidecarRoute {
+pub(crate) struct SidecarRoute {
     pub(super) primary: Arc<Primary>,
     route: Route,
     pub(super) header: HeaderValue,
@@ -54,14 +53,14 @@ impl SidecarRoute {
 }
 
 #[derive(Default)]
-pub(super) struct Routes(Mutex<HashMap<Target, Arc<SidecarRoute>>>);
+pub(crate) struct RouteCache(Mutex<HashMap<Target, Arc<SidecarRoute>>>);
 
-impl Routes {
+impl RouteCache {
     fn all(&self) -> MutexGuard<'_, HashMap<Target, Arc<SidecarRoute>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all().is_empty()
     }
 
@@ -100,21 +99,27 @@ fn is_outage(error: &Error) -> bool {
     matches!(error, Error::StoreUnavailable(_) | Error::Timeout(_) | Error::Busy | Error::Stopped)
 }
 
-impl Calls {
+/// Finds the routes for the calls of one thread.
+pub(crate) struct Routes {
+    pub(crate) calls: Arc<Calls>,
+    pub(crate) cache: Arc<RouteCache>,
+}
+
+impl Routes {
     /// `None`: the repository's primary is no sidecar.
-    pub(super) async fn sidecar_route(
+    pub(crate) async fn find(
         self: &Arc<Self>,
         call: &Call,
         creates: bool,
     ) -> Result<Option<Arc<SidecarRoute>>, Failed> {
-        if !matches!(&call.target, Target::Path(of, _) if self.supervisor.has_sidecars(of)) {
+        if !matches!(&call.target, Target::Path(of, _) if self.calls.supervisor.has_sidecars(of)) {
             return Ok(None);
         }
-        if let Some(stale) = self.supervisor.stale_database() {
+        if let Some(stale) = self.calls.supervisor.stale_database() {
             return Err(Failed::of(&Error::DatabaseBehind(stale), &call.path));
         }
-        let last = self.routes.all().get(&call.target).cloned().filter(|last| !self.nodes.is_down(&last.node()));
-        if last.is_some() && self.supervisor.database_error().is_some() {
+        let last = self.cache.all().get(&call.target).cloned().filter(|last| !self.calls.nodes.is_down(&last.node()));
+        if last.is_some() && self.calls.supervisor.database_error().is_some() {
             return Ok(last);
         }
         let mut current = Box::pin(Arc::clone(self).current_route(call.target.clone(), creates));
@@ -134,17 +139,17 @@ impl Calls {
                 let why = format!("{error}; so does a read from sidecars, except with `{READ_KEY}: replica`");
                 Err(Failed { status: Status::unavailable(why), ..Failed::of(&error, &call.path) })
             }
-            Err(error) => Err(self.without_fit_primary(call, &error).await),
+            Err(error) => Err(self.calls.without_fit_primary(call, &error).await),
         }
     }
 
     async fn current_route(self: Arc<Self>, target: Target, creates: bool) -> Result<Option<Arc<SidecarRoute>>, Error> {
-        let supervisor = &self.supervisor;
+        let supervisor = &self.calls.supervisor;
         let mut found = supervisor.lookup(&target, Freshness::Cached).await;
         if matches!(found, Err(Error::RepositoryNotFound)) {
-            self.routes.all().remove(&target);
+            self.cache.all().remove(&target);
             if creates {
-                self.create(&target).await?;
+                self.calls.creations.create(&target).await?;
                 found = supervisor.lookup(&target, Freshness::Cached).await;
             }
         }
@@ -152,7 +157,7 @@ impl Calls {
         if !supervisor.is_sidecar(&NodeId::new(primary.virtual_storage.clone(), primary.storage.clone())) {
             return Ok(None);
         }
-        let route = supervisor.sidecar_route(&primary, self.options.copies.into()).await?;
-        Ok(Some(self.routes.keep(&target, primary, route, supervisor.config().feed.entries as usize)))
+        let route = supervisor.sidecar_route(&primary, self.calls.options.copies.into()).await?;
+        Ok(Some(self.cache.keep(&target, primary, route, supervisor.config().feed.entries as usize)))
     }
 }

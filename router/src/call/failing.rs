@@ -2,8 +2,9 @@
 //!
 //! A call that ends at its deadline is no evidence: it may have waited behind another write, which a change of primary would end.
 
-use super::{acknowledge::Attempt, service::Calls};
+use crate::{background::Background, options::RouterOptions};
 use quorate::{
+    Supervisor,
     fencing::ERROR_DOMAIN,
     rules::{
         election::{FailedWrites, Primary, WriteFailure},
@@ -31,7 +32,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of such requests at a time.
 const REQUESTS_MAX: usize = 64;
 
-pub(super) struct FailingPrimaries {
+pub(crate) struct FailingPrimaries {
+    supervisor: Supervisor,
+    background: Background,
+    is_enabled: bool,
     streaks: Mutex<HashMap<Option<RepositoryId>, Streak>>,
     requests: Arc<Semaphore>,
 }
@@ -47,38 +51,32 @@ struct Streak {
     requested: Option<Instant>,
 }
 
-impl Default for FailingPrimaries {
-    fn default() -> Self {
-        Self { streaks: Mutex::default(), requests: Arc::new(Semaphore::new(REQUESTS_MAX)) }
-    }
-}
-
 impl FailingPrimaries {
+    pub(crate) fn new(supervisor: Supervisor, background: Background, options: &RouterOptions) -> Self {
+        let is_enabled = options.replace_failing_primary;
+        Self {
+            supervisor,
+            background,
+            is_enabled,
+            streaks: Mutex::default(),
+            requests: Semaphore::new(REQUESTS_MAX).into(),
+        }
+    }
+
     fn streaks(&self) -> MutexGuard<'_, HashMap<Option<RepositoryId>, Streak>> {
         self.streaks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn succeeded(&self, primary: &Primary) {
+    pub(crate) fn succeeded(&self, primary: &Primary) {
         self.streaks().remove(&primary.repository);
     }
-}
 
-/// What a primary's status says against it.
-pub(super) fn evidence(status: &Status) -> Option<WriteFailure> {
-    match status.get_details_error_info().filter(|info| info.domain == ERROR_DOMAIN) {
-        Some(info) if info.reason == "TOO_FEW_REPLICAS" => Some(WriteFailure::Replication),
-        Some(info) => (info.reason == "DISK_FAILED").then_some(WriteFailure::Primary),
-        None => FAULTS.contains(&status.code()).then_some(WriteFailure::Primary),
-    }
-}
-
-impl Calls {
-    /// Returns whether the evidence is enough to replace the primary.
-    pub(super) fn write_failed(&self, Attempt { primary, began, .. }: &Attempt, failure: WriteFailure) -> bool {
-        if !self.options.replace_failing_primary {
+    /// Counts a failed write that was sent at `began`. Returns whether the evidence is enough to replace the primary.
+    pub(crate) fn failed(&self, primary: &Arc<Primary>, began: Instant, failure: WriteFailure) -> bool {
+        if !self.is_enabled {
             return false;
         }
-        let (mut streaks, now) = (self.failing.streaks(), Instant::now());
+        let (mut streaks, now) = (self.streaks(), Instant::now());
         if streaks.len() >= KEPT_MAX {
             streaks.clear();
         }
@@ -87,7 +85,7 @@ impl Calls {
             epoch: primary.epoch,
             is_unreachable,
             count: 0,
-            first_sent: *began,
+            first_sent: began,
             last_failed: now,
             requested: None,
         };
@@ -105,7 +103,7 @@ impl Calls {
         if !failed.is_conclusive() || streak.requested.is_some_and(|at| now - at < INTERVAL) {
             return failed.is_conclusive();
         }
-        let Ok(permit) = Arc::clone(&self.failing.requests).try_acquire_owned() else { return true };
+        let Ok(permit) = Arc::clone(&self.requests).try_acquire_owned() else { return true };
         streak.requested = Some(now);
         let (supervisor, primary) = (self.supervisor.clone(), Arc::clone(primary));
         self.background.spawn(async move {
@@ -116,5 +114,14 @@ impl Calls {
             drop(permit);
         });
         true
+    }
+}
+
+/// What a primary's status says against it.
+pub(crate) fn evidence(status: &Status) -> Option<WriteFailure> {
+    match status.get_details_error_info().filter(|info| info.domain == ERROR_DOMAIN) {
+        Some(info) if info.reason == "TOO_FEW_REPLICAS" => Some(WriteFailure::Replication),
+        Some(info) => (info.reason == "DISK_FAILED").then_some(WriteFailure::Primary),
+        None => FAULTS.contains(&status.code()).then_some(WriteFailure::Primary),
     }
 }

@@ -1,0 +1,147 @@
+//! One attempt of a call at a sidecar, which replicates and confirms it by itself. It keeps the responses of writes by their request ids,
+//! so every write is retried.
+
+pub(crate) mod routes;
+
+use crate::{
+    call::{
+        Call, Failed,
+        context::Calls,
+        failing,
+        response::{self, Response},
+    },
+    decision::{self, Failure},
+    metadata::{self, VIRTUAL_STORAGE, encoded},
+    refusal::{self, REPLICA_OUTDATED},
+};
+use http::HeaderMap;
+use quorate::{
+    Error,
+    fencing::FenceRefusal,
+    rules::{
+        election::{Primary, WriteFailure},
+        health::{Verdict, error_tracker::Traffic},
+        ids::RepositoryId,
+        sidecar::{AGE_KEY, CRASHES_KEY, OUTCOME_KEY, Outcome},
+    },
+};
+use routes::{Routes, SidecarRoute};
+use std::{sync::Arc, time::Duration};
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+/// The state of one call across its attempts at sidecars.
+#[derive(Default)]
+pub(super) struct Attempts {
+    /// The number of services that the call has crashed.
+    crashes: u8,
+    /// The repository of the last attempt.
+    repository: Option<RepositoryId>,
+}
+
+impl Attempts {
+    /// Returns a response that the sidecar has confirmed.
+    pub(super) async fn try_once(
+        &mut self,
+        Routes { calls, cache }: &Routes,
+        call: &mut Call,
+        route: &SidecarRoute,
+        kind: Traffic,
+    ) -> Result<Response, Failed> {
+        let began = Instant::now();
+        let is_write = kind == Traffic::Write;
+        let primary = &route.primary;
+        let repository = route.repository();
+        // The path's next repository knows nothing of the attempt, although the service may have kept its data.
+        if self.repository.replace(repository).is_some_and(|last| last != repository) && call.effect.was_applied {
+            return Err(Failed::new(Failure::Final, Status::not_found("the repository was removed")));
+        }
+        let node = calls.supervisor.node(&route.node()).ok_or_else(|| Error::PrimaryNotConfigured(route.node()));
+        let node = node.map_err(|error| Failed::new(Failure::Refused, refusal::of(&error)))?;
+        if calls.nodes.is_down(node.node()) {
+            calls.failing.failed(primary, began, WriteFailure::Unreachable);
+            // It may just have returned, and this supervisor may be the last to have seen enough good probes.
+            if calls.supervisor.health_consensus().is_some_and(|known| known.verdict(node.node()) == Verdict::Healthy) {
+                let node = node.clone();
+                tokio::spawn(async move { node.check_health().await });
+            }
+        }
+
+        call.is_idempotent = true;
+        let headers = &mut call.head.headers;
+        headers.insert(VIRTUAL_STORAGE, encoded(primary.virtual_storage.as_str()));
+        if let Some(earlier) = call.age.given.or(call.effect.was_applied.then_some(Duration::ZERO)) {
+            let age = earlier.saturating_add(call.age.arrived.elapsed());
+            headers.insert(AGE_KEY, u64::try_from(age.as_millis()).unwrap_or(u64::MAX).into());
+            headers.insert(CRASHES_KEY, u16::from(self.crashes).into());
+        }
+
+        let to =
+            metadata::Route { primary, is_source: false, is_write, targets: None, of_sidecar: Some(&route.header) };
+        let failed = match calls.send(call, &node, to).await {
+            Ok(response) => match self.confirmed(response, call, is_write).await {
+                Ok(response) => {
+                    call.effect.is_acknowledged = is_write;
+                    if is_write && let Some(trailers) = response.trailers() {
+                        count_write(calls, primary, began, trailers);
+                    }
+                    return Ok(response);
+                }
+                Err(failed) => failed,
+            },
+            Err(failed) => failed,
+        };
+
+        if FenceRefusal::refused_by(&failed.status).is_some_and(|responder| responder != primary.storage) {
+            calls.nodes.reconnect(node.node());
+        }
+        cache.follow(&call.target, route, &failed.status);
+        Err(failed.at_primary(primary))
+    }
+
+    async fn confirmed(&mut self, mut response: Response, call: &mut Call, is_write: bool) -> Result<Response, Failed> {
+        let first = outcome(&response.head.headers);
+        if first == Some(Outcome::Confirmed) && is_write {
+            response.finish().await.map_err(|status| Failed::new(Failure::Lost, status))?;
+        }
+        let outcome = response.trailers().and_then(outcome).or(first);
+        if outcome == Some(Outcome::Confirmed) {
+            response.remove(OUTCOME_KEY);
+            return Ok(response);
+        }
+        let status = response.trailers().map_or_else(|| Status::internal("the node is no sidecar"), response::status);
+        self.crashes = self.crashes.saturating_add(u8::from(outcome == Some(Outcome::Crashed)));
+        call.effect.was_applied |= outcome == Some(Outcome::Unknown);
+        let is_fenced = FenceRefusal::refused_by(&status).is_some();
+        let failure = decision::at_sidecar(outcome, is_fenced, is_write, self.crashes);
+        // Without the sidecar's metadata.
+        let status = Status::with_details(status.code(), status.message(), status.details().to_vec().into());
+        Err(Failed::new(failure, status))
+    }
+}
+
+/// Counts the end of a write for or against its primary.
+fn count_write(calls: &Calls, primary: &Arc<Primary>, began: Instant, trailers: &HeaderMap) {
+    if response::code(trailers) == Code::Ok {
+        calls.failing.succeeded(primary);
+    } else if let Some(failure) = failing::evidence(&response::status(trailers)) {
+        calls.failing.failed(primary, began, failure);
+    }
+}
+
+/// The sidecar's outcome of a call. In the trailers of a confirmed response it means that the sidecar has cut the response off.
+fn outcome(headers: &HeaderMap) -> Option<Outcome> {
+    Outcome::of(headers.get(OUTCOME_KEY)?.as_bytes())
+}
+
+pub(super) fn conclude_write(trailers: HeaderMap) -> Result<HeaderMap, Status> {
+    if outcome(&trailers).is_none() { Ok(trailers) } else { Err(refusal::outcome_unknown(response::status(&trailers))) }
+}
+
+pub(super) fn conclude_read(trailers: HeaderMap) -> Result<HeaderMap, Status> {
+    if outcome(&trailers).is_none() {
+        return Ok(trailers);
+    }
+    let why = format!("{}: begin the call again", response::status(&trailers).message());
+    Err(refusal::status(Code::Unavailable, REPLICA_OUTDATED, why))
+}
