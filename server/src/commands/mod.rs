@@ -35,6 +35,8 @@ mod resume;
 mod serve;
 mod settings;
 mod sidecar;
+#[cfg(test)]
+mod sidecar_tests;
 mod status;
 mod storage;
 mod supervisors;

@@ -38,6 +38,12 @@ pub(super) struct Sidecar {
     /// Where the service listens: unix:///PATH or tcp://HOST:PORT. Nothing else may reach it
     #[arg(long, value_name = "ADDRESS")]
     service: NodeAddress,
+    /// Write log lines as JSON
+    #[arg(long)]
+    json_log: bool,
+    /// The service, if the sidecar is to start it. They end together
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
     /// File with the `token` that supervisors have for this node. All sidecars need the same
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     node_token_file: Option<PathBuf>,
@@ -96,12 +102,6 @@ pub(super) struct Sidecar {
     /// The size of all exports that are kept of outvoted primaries
     #[arg(long, value_name = "MIB", default_value = "1024", value_parser = mebibytes, help_heading = "Tuning")]
     outvoted_size: NonZeroU64,
-    /// Write log lines as JSON
-    #[arg(long)]
-    json_log: bool,
-    /// The service, if the sidecar is to start it. They end together
-    #[arg(last = true, value_name = "COMMAND")]
-    command: Vec<OsString>,
 }
 
 #[derive(Debug, clap::Args)]
