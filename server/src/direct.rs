@@ -1,11 +1,8 @@
 //! Reads a cluster's state from its database, while no supervisor answers.
 
 use crate::{
+    facts::{DAY, Facts, NodeFacts, Timed, outdated_servers},
     model::{Answer, FullOverview, Overview, Source, VERSION},
-    observer::{
-        Facts, NodeFacts,
-        facts::{DAY, Timed, outdated_servers},
-    },
     overview,
 };
 use quorate::{

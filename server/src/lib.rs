@@ -19,14 +19,17 @@
 //!
 //! Without [`Api::with_access`] every client may read and none may change anything.
 //!
+//! Each module uses only those in the rows below its own. [`Router`] is from the crate `quorate-router`.
+//!
 //! | module | contents |
 //! |---|---|
-//! | [`model`] | the answers, shared with the command line |
+//! | `api` | routes and their handlers |
 //! | [`operations`] | what operators change: checked, carried out once, and recorded |
-//! | [`Router`] | the router, from the crate `quorate-router` |
-//! | `api` | routes: requests in, answers out |
 //! | `observer` | reads the cluster's state, at most once a second for all clients together |
-//! | `overview`, `words` | turn that state into answers and sentences, without any input or output |
+//! | `overview` | turns that state into responses and sentences, without any input or output |
+//! | `facts`, `history`, `target` | that state as values; recorded operations; the repository or node of a request |
+//! | `refusal` | errors with their HTTP status |
+//! | [`model`] | requests and responses, shared with the CLI |
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::todo, clippy::dbg_macro)]
@@ -37,11 +40,16 @@ mod api;
 pub mod checksum;
 pub mod direct;
 mod explain;
+mod facts;
+mod history;
 pub mod model;
 mod observer;
 pub mod operations;
 mod overview;
 mod probes;
+mod refusal;
+mod response;
+mod target;
 #[doc(hidden)] // For the command line.
 pub mod text;
 pub mod words;

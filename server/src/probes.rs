@@ -1,8 +1,10 @@
 //! Probes for orchestrators and load balancers, and the metrics. They read memory only, and need no credentials.
 
-use crate::api::Api;
 use actix_web::{HttpRequest, HttpResponse, Route, guard, http::header, web};
-use quorate::{Supervisor, telemetry::prometheus::page};
+use quorate::{
+    Supervisor,
+    telemetry::prometheus::{Registry, page},
+};
 use std::{
     sync::{
         Arc,
@@ -14,6 +16,13 @@ use tokio::time::{Instant, interval};
 
 /// How long the event loop may stand still before `/livez` fails.
 const STALL_MAX: Duration = Duration::from_secs(10);
+
+/// What the probes read.
+pub(crate) struct Probed<C> {
+    pub(crate) supervisor: Supervisor<C>,
+    pub(crate) event_loop: EventLoop,
+    pub(crate) metrics: Option<Arc<Registry>>,
+}
 
 /// Watches the event loop of the thread that runs the supervisor.
 #[derive(Debug, Clone)]
@@ -64,13 +73,13 @@ fn word(is_good: bool, word: &'static str) -> HttpResponse {
 }
 
 /// Whether the process works. Restart it if not.
-async fn live<C: Clone + Send + Sync + 'static>(api: web::Data<Api<C>>) -> HttpResponse {
-    if api.event_loop.is_running() { word(true, "ok") } else { word(false, "stalled") }
+async fn live<C: Clone + Send + Sync + 'static>(state: web::Data<Probed<C>>) -> HttpResponse {
+    if state.event_loop.is_running() { word(true, "ok") } else { word(false, "stalled") }
 }
 
 /// Whether a lookup that is asked here is answered now.
-pub(crate) async fn ready<C: Clone + Send + Sync + 'static>(api: web::Data<Api<C>>) -> HttpResponse {
-    match unready(&api.supervisor) {
+pub(crate) async fn ready<C: Clone + Send + Sync + 'static>(state: web::Data<Probed<C>>) -> HttpResponse {
+    match unready(&state.supervisor) {
         None => word(true, "ok"),
         Some(why) => word(false, why),
     }
@@ -93,8 +102,11 @@ fn unready<C: Clone + Send + Sync + 'static>(supervisor: &Supervisor<C>) -> Opti
 }
 
 /// Whether this supervisor reaches a node, for load balancers in front of the nodes.
-async fn node<C: Clone + Send + Sync + 'static>(api: web::Data<Api<C>>, storage: web::Path<String>) -> HttpResponse {
-    let nodes = api.supervisor.nodes();
+async fn node<C: Clone + Send + Sync + 'static>(
+    state: web::Data<Probed<C>>,
+    storage: web::Path<String>,
+) -> HttpResponse {
+    let nodes = state.supervisor.nodes();
     let mut known = nodes.iter().filter(|node| node.storage().as_str() == storage.as_str()).peekable();
     if known.peek().is_none() {
         return HttpResponse::NotFound().body("unknown");
@@ -102,8 +114,8 @@ async fn node<C: Clone + Send + Sync + 'static>(api: web::Data<Api<C>>, storage:
     if known.all(|node| node.is_healthy()) { word(true, "up") } else { word(false, "down") }
 }
 
-async fn metrics<C: Clone + Send + Sync + 'static>(api: web::Data<Api<C>>, request: HttpRequest) -> HttpResponse {
-    let Some(registry) = &api.metrics else { return HttpResponse::NotFound().body("no metrics are recorded") };
+async fn metrics<C: Clone + Send + Sync + 'static>(state: web::Data<Probed<C>>, request: HttpRequest) -> HttpResponse {
+    let Some(registry) = &state.metrics else { return HttpResponse::NotFound().body("no metrics are recorded") };
     let accept = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     match page(registry, accept) {
         Ok(page) => HttpResponse::Ok().content_type(page.content_type).body(page.text),

@@ -1,5 +1,6 @@
 //! Numbers, durations and reasons as text for people.
 
+use quorate::rules::time::Age;
 use std::time::Duration;
 
 /// Formats a number with separators, as in `120,344`.
@@ -51,6 +52,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 #[must_use]
 pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Whole milliseconds; 0 for a timestamp in the future.
+pub(crate) fn age_ms(Age(micros): Age) -> u64 {
+    u64::try_from(micros / 1_000).unwrap_or(0)
 }
 
 /// The reason of a vote as a phrase, from the word that is stored. Words of newer versions are returned as they are.

@@ -1,10 +1,13 @@
 //! Replicas that wait for a catch-up, and copies that were made without a supervisor.
 
-use super::{Api, Refusal, body::Received, target};
+use super::{Api, body::Received};
 use crate::{
     access::Role,
+    history::Stored,
     model::{CopyAttempts, ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, Source},
-    operations::{OperationReport, Stored, check_texts, parsed},
+    operations::{OperationReport, check_texts, parsed},
+    refusal::Refusal,
+    target,
     words::{count, millis, quoted},
 };
 use actix_web::{HttpRequest, HttpResponse, web};

@@ -1,11 +1,19 @@
 //! Server-sent events: the current state, then each change.
 
-use super::{Api, Refusal, body::Parts};
-use crate::{access::Role, observer::Snapshot};
-use actix_web::{HttpRequest, HttpResponse, http::header, web, web::Bytes};
+use super::Api;
+use crate::{
+    access::Role,
+    observer::Snapshot,
+    refusal::Refusal,
+    response::{Parts, streamed},
+};
+use actix_web::{
+    HttpRequest, HttpResponse,
+    web::{self, Bytes},
+};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
 /// Maximum time between two events. Clients that hear nothing for longer consider the stream broken.
@@ -38,16 +46,10 @@ pub(super) async fn stream<C: Clone + Send + Sync + 'static>(
         if let Ok(Err(_)) = timeout(INTERVAL, latest.changed()).await {
             return None;
         }
-        let parts = event(&mut latest, is_brief).map(Ok::<_, Infallible>);
+        let parts = event(&mut latest, is_brief);
         Some((stream::iter(parts), (latest, observer, permit)))
     });
-    let response = HttpResponse::Ok()
-        .content_type("text/event-stream")
-        .insert_header((header::CACHE_CONTROL, "no-store"))
-        // nginx would hold the events back.
-        .insert_header(("X-Accel-Buffering", "no"))
-        .streaming(body.flatten());
-    Ok(response)
+    Ok(streamed(body.flatten()))
 }
 
 fn event(latest: &mut watch::Receiver<Option<Arc<Snapshot>>>, is_brief: bool) -> Parts {

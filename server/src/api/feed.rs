@@ -1,18 +1,24 @@
-//! The stream of changes from a stored position on: each change at least once and in order, also those of the time without a
-//! connection. The database has them all.
+//! The stream of changes. From a stored position on it has each change at least once and in order, also those of the time without a
+//! connection: the database has them all. Without a position it follows the broadcast of `changes`.
 
 use super::{
-    Api, Refusal,
-    changes::{INTERVAL, named, streamed},
+    Api,
+    changes::{self, event, judged, named, verdicts},
     history,
 };
 use crate::{
+    access::Role,
     model::{ChangeKind, ClusterChange, Verdict},
+    refusal::Refusal,
+    response::streamed,
     text,
-    words::millis,
+    words::age_ms,
 };
-use actix_web::{HttpResponse, web::Bytes};
-use futures_util::stream;
+use actix_web::{
+    HttpRequest, HttpResponse,
+    web::{self, Bytes},
+};
+use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use quorate::{
     Error, PrimaryChanges, PrimaryEvent, Supervisor,
@@ -22,10 +28,12 @@ use quorate::{
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use tokio::{
-    sync::mpsc,
+    sync::{broadcast::error::RecvError, mpsc},
     time::{Instant, sleep, timeout},
 };
 
+/// Maximum time between two lines. Clients that hear nothing for longer consider the stream broken.
+const INTERVAL: Duration = Duration::from_secs(1);
 /// The position of a client that wants only later changes.
 const NOW: &str = "now";
 /// Maximum number of changes that wait for a slow client. The others stay in the database.
@@ -49,11 +57,44 @@ struct Position {
     event: Option<i64>,
 }
 
-/// The stream after this position, which is the `id` of an event or `now`.
-pub(super) fn stream_after<C: Clone + Send + Sync + 'static>(
-    api: &Api<C>,
-    after: &str,
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct From {
+    /// The `id` of the last event that the client has, or `now`.
+    after: Option<String>,
+}
+
+/// `GET /api/v1/changes`. Begins with the verdicts about all nodes, or after the position of the client.
+pub(super) async fn stream<C: Clone + Send + Sync + 'static>(
+    api: web::Data<Api<C>>,
+    request: HttpRequest,
+    from: web::Query<From>,
 ) -> Result<HttpResponse, Refusal> {
+    api.admit(&request, Role::Viewer)?;
+    // A browser that connects again sends the header.
+    let last = request.headers().get("Last-Event-ID").and_then(|id| id.to_str().ok());
+    if let Some(after) = last.or(from.after.as_deref()) {
+        return stream_after(&api, after);
+    }
+    let permit = Arc::clone(&api.observer.streams).try_acquire_owned().map_err(|_| Refusal::busy())?;
+    // Subscribed first, so that no change is missed.
+    let events = api.changes.subscribe(&api.writes, &api.supervisor);
+    let now: Vec<Bytes> =
+        verdicts(&api.supervisor).iter().map(|(node, verdict)| event(&judged(node, *verdict))).collect();
+    let later = stream::unfold((events, permit), |(mut events, permit)| async move {
+        let next = match timeout(INTERVAL, events.recv()).await {
+            Ok(Ok(event)) => event,
+            Ok(Err(RecvError::Lagged(_))) => event(&ClusterChange::default()),
+            Ok(Err(RecvError::Closed)) => return None,
+            Err(_) => Bytes::from_static(b":\n\n"),
+        };
+        Some((next, (events, permit)))
+    });
+    Ok(streamed(stream::iter(now).chain(later)))
+}
+
+/// The stream after this position, which is the `id` of an event or `now`.
+fn stream_after<C: Clone + Send + Sync + 'static>(api: &Api<C>, after: &str) -> Result<HttpResponse, Refusal> {
     let position = if after == NOW {
         Position { primaries: None, event: None }
     } else {
@@ -156,23 +197,13 @@ fn positioned(change: &ClusterChange, position: &Position) -> Bytes {
 }
 
 fn primary(event: PrimaryEvent) -> ClusterChange {
-    let PrimaryEvent::Changed(change) = event else { return ClusterChange::default() };
-    let (of, path) = change.path.unzip();
-    ClusterChange {
-        what: ChangeKind::Primary,
-        virtual_storage: of.map(|of| of.to_string()),
-        storage: change.current.map(|storage| storage.to_string()),
-        previous: change.previous.map(|storage| storage.to_string()),
-        repository: Some(change.repository.0),
-        path: path.map(|path| path.to_string()),
-        epoch: Some(change.epoch.to_string()),
-        at: Some(ago(change.age)),
-        ..ClusterChange::default()
-    }
+    let PrimaryEvent::Changed(change) = &event else { return ClusterChange::default() };
+    let previous = change.previous.as_ref().map(ToString::to_string);
+    ClusterChange { previous, at: Some(ago(change.age)), ..changes::primary(&event) }
 }
 
-fn ago(Age(micros): Age) -> String {
-    history::at(millis(Duration::from_micros(u64::try_from(micros).unwrap_or(0))))
+fn ago(age: Age) -> String {
+    history::at(age_ms(age))
 }
 
 fn described(event: ClusterEvent) -> ClusterChange {

@@ -1,10 +1,13 @@
 //! Records many repositories at once.
 
-use super::{Api, Refusal, body::Received, target};
+use super::{Api, body::Received};
 use crate::{
     access::Role,
+    history::Stored,
     model::{FullImport, FullNewRepository, ImportReport, RefusedRepository, Source, Verdict},
-    operations::{OperationReport, Stored, check_texts, is_recorded_from, parsed},
+    operations::{OperationReport, check_texts, is_recorded_from, parsed},
+    refusal::Refusal,
+    target,
     words::count,
 };
 use actix_web::{HttpRequest, HttpResponse, web};

@@ -1,10 +1,12 @@
 //! Lists of repositories. The supervisor's index says which ones are in a state, and the database has the rest.
 
-use super::{Api, Refusal, target};
+use super::Api;
 use crate::{
     access::Role,
     model::{Availability, FullPage, FullRepository, Repository, RepositoryAccess, RepositoryState, named},
     operations::parsed,
+    refusal::Refusal,
+    target,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use quorate::{

@@ -1,7 +1,7 @@
 //! What moves, and what each node holds.
 
-use super::{Api, Refusal};
-use crate::{access::Role, overview::placement::placement};
+use super::Api;
+use crate::{access::Role, overview::placement::placement, refusal::Refusal};
 use actix_web::{HttpRequest, HttpResponse, web};
 
 /// Number of failed catch-ups among which those of moves are looked for.

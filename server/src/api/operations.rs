@@ -1,10 +1,12 @@
 //! Changes by operators.
 
-use super::{Api, Refusal, body::Received, refusal::wrong_method};
+use super::{Api, body::Received};
 use crate::{
     access::Role,
+    history::record,
     model::Source,
-    operations::{Context, OperationReport, OperationState, Progress, Request, parsed, record},
+    operations::{Context, OperationReport, OperationState, Progress, Request, parsed},
+    refusal::Refusal,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use std::time::Duration;
@@ -16,11 +18,6 @@ const PATIENCE: Duration = Duration::from_millis(700);
 const ID_MAX: usize = 200;
 /// Number of operations that are listed.
 const LISTED: u32 = 100;
-
-/// Serves one kind of request under a path.
-pub(crate) fn mount<C: Clone + Send + Sync + 'static, R: Request>(api: &mut web::ServiceConfig, path: &str) {
-    api.service(web::resource(path).route(web::post().to(start::<C, R>)).default_service(web::to(wrong_method)));
-}
 
 /// Plans an operation, starts it, or returns the progress of the one with the same key.
 pub(super) async fn start<C: Clone + Send + Sync + 'static, R: Request>(

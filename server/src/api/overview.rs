@@ -1,10 +1,12 @@
 //! Reads that are answered from the last state, without a question to the supervisor or the database.
 
-use super::{Api, Refusal, body::written, json};
+use super::{Api, json};
 use crate::{
     model::{FullNode, FullWhatIf, Node},
     observer::Snapshot,
     operations::{no_zone, parsed},
+    refusal::Refusal,
+    response::written,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use quorate::rules::ids::NodeId;

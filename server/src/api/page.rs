@@ -1,7 +1,7 @@
 //! The live page: one file, without anything loaded from elsewhere.
 
-use super::{Api, Refusal};
-use crate::access::Role;
+use super::Api;
+use crate::{access::Role, refusal::Refusal};
 use actix_web::{HttpRequest, HttpResponse, http::header, web};
 use aws_lc_rs::rand;
 

@@ -1,11 +1,13 @@
 //! Single repositories.
 
-use super::{Api, Refusal, body::Received, history, target};
+use super::{Api, body::Received, history};
 use crate::{
     access::Role,
     explain,
     model::{self, Acknowledged, Acknowledgement, Lookup, Source, UpToDateReplica},
     overview::sidecars::{doubts, findings, sentence},
+    refusal::Refusal,
+    target,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use quorate::{

@@ -1,11 +1,14 @@
 //! Backups of the data: one repository's snapshot, [with its checksum](crate::checksum).
 
-use super::{Api, Refusal, target};
+use super::Api;
 use crate::{
     access::Role,
     checksum::{CLUSTER_HEADER, Checker},
+    history::Stored,
     model::{Lookup, Source},
-    operations::{OperationReport, OperationState, Stored, check_texts, parsed},
+    operations::{OperationReport, OperationState, check_texts, parsed},
+    refusal::Refusal,
+    target,
     words::quoted,
 };
 use actix_web::{

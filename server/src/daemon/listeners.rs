@@ -92,7 +92,7 @@ impl Serving {
 impl Listeners {
     /// Opens everything. An address in use is worth another try, a wrong certificate is not.
     pub(super) fn open(settings: &Settings) -> Result<Listeners, (Exit, String)> {
-        let certificate = tls::certificate(settings).map_err(|problem| (Exit::Usage, problem))?;
+        let certificate = settings.certificate().map_err(|problem| (Exit::Usage, problem))?;
         Self::bind(settings, certificate.map(Arc::new)).map_err(|problem| (Exit::Wrong, problem))
     }
 

@@ -239,7 +239,7 @@ impl Reread {
 
     fn read(file: &Path, before: &Config) -> Result<Reread, String> {
         let (config, settings) = load(file).map_err(|error| error.to_string())?;
-        let certificate = tls::certificate(&settings)?;
+        let certificate = settings.certificate()?;
         let names = |config: &Config| -> BTreeSet<String> {
             config.nodes().map(|(node, config)| format!("{node} at {}", config.address)).collect()
         };

@@ -2,7 +2,7 @@
 
 use super::{
     copier::{self, CopierSettings},
-    tls::{self, ClientAuthorities},
+    tls::ClientAuthorities,
 };
 use crate::cli::{Exit, Trouble, client::SOCKET};
 use quorate::{
@@ -16,7 +16,7 @@ use quorate::{
         },
     },
 };
-use quorate_server::{Caller, Role, RouterOptions};
+use quorate_server::{Caller, Role, RouterOptions, certificate::Certificate};
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -175,6 +175,12 @@ impl Settings {
         Some(self.socket.as_deref().unwrap_or(Path::new(SOCKET))).filter(|path| !path.as_os_str().is_empty())
     }
 
+    /// The API's certificate; `None`: it has none.
+    pub(super) fn certificate(&self) -> Result<Option<Certificate>, String> {
+        let files = self.tls_certificate.as_deref().zip(self.tls_key.as_deref());
+        files.map(|(certificate, key)| Certificate::load("server", certificate, key)).transpose()
+    }
+
     fn read(file: &mut Sections) -> Settings {
         let (tokens, mut problems) = (file.rows(&TOKEN), Vec::new());
         let mut settings = file.table(&SERVER, "token").unwrap_or_default();
@@ -191,8 +197,8 @@ impl Settings {
             let (key, what) = text.split_once(' ').unwrap_or(("server", &text));
             Problem::new(key, what)
         };
-        problems.extend(tls::certificate(&settings).err().map(of_file));
-        match ClientAuthorities::load(&settings) {
+        problems.extend(settings.certificate().err().map(of_file));
+        match settings.tls_client_ca.as_deref().map(ClientAuthorities::load).transpose() {
             Ok(authorities) => settings.client_authorities = authorities.map(Arc::new),
             Err(what) => problems.push(of_file(what)),
         }

@@ -1,8 +1,8 @@
 //! The TLS settings of the API, and the certificates of its clients.
 
-use super::{settings::Settings, token::fingerprint};
+use aws_lc_rs::digest::{SHA256, digest};
 use quorate::config::read_file;
-use quorate_server::certificate::Certificate;
+use quorate_server::{certificate::Certificate, checksum::hex};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -13,7 +13,7 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use std::{io, sync::Arc, time::SystemTime};
+use std::{io, path::Path, sync::Arc, time::SystemTime};
 use x509_cert::{
     TbsCertificate,
     der::{Decode, Encode, oid::ObjectIdentifier},
@@ -22,10 +22,9 @@ use x509_cert::{
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// The API's certificate; `None`: it has none.
-pub(super) fn certificate(settings: &Settings) -> Result<Option<Certificate>, String> {
-    let files = settings.tls_certificate.as_deref().zip(settings.tls_key.as_deref());
-    files.map(|(certificate, key)| Certificate::load("server", certificate, key)).transpose()
+/// The hash of a certificate in its binary form, as `openssl x509 -fingerprint -sha256` shows it without colons.
+pub(super) fn fingerprint(certificate: &[u8]) -> String {
+    hex(digest(&SHA256, certificate).as_ref())
 }
 
 pub(super) fn server_config(certificate: Arc<Certificate>) -> io::Result<ServerConfig> {
@@ -127,9 +126,7 @@ fn names(of: &TbsCertificate) -> Vec<String> {
 pub(crate) struct ClientAuthorities(Arc<dyn ClientCertVerifier>);
 
 impl ClientAuthorities {
-    /// `None`: there are none.
-    pub(super) fn load(settings: &Settings) -> Result<Option<ClientAuthorities>, String> {
-        let Some(file) = &settings.tls_client_ca else { return Ok(None) };
+    pub(super) fn load(file: &Path) -> Result<ClientAuthorities, String> {
         let unusable = |error: &dyn std::fmt::Display| format!("server.tls_client_ca {}: {error}", file.display());
         let pem = read_file(file).map_err(|error| unusable(&error))?;
         let mut roots = RootCertStore::empty();
@@ -138,6 +135,6 @@ impl ClientAuthorities {
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-        Ok(Some(ClientAuthorities(verifier.map_err(|error| unusable(&error))?)))
+        Ok(ClientAuthorities(verifier.map_err(|error| unusable(&error))?))
     }
 }

@@ -1,10 +1,10 @@
 //! Tokens: 256 random bits. Configurations contain only their hash, or that of a client's certificate.
 
-use super::{settings::Token, tls::ClientCertificate};
-use aws_lc_rs::{
-    digest::{SHA256, digest},
-    rand,
+use super::{
+    settings::Token,
+    tls::{ClientCertificate, fingerprint},
 };
+use aws_lc_rs::rand;
 use quorate_server::{Caller, checksum::hex};
 
 /// A new token, and its hash for the configuration.
@@ -18,11 +18,6 @@ pub(crate) fn create() -> Result<(String, String), String> {
 
 fn hash(token: &str) -> String {
     fingerprint(token.as_bytes())
-}
-
-/// The hash of a certificate in its binary form, as `openssl x509 -fingerprint -sha256` shows it without colons.
-pub(crate) fn fingerprint(certificate: &[u8]) -> String {
-    hex(digest(&SHA256, certificate).as_ref())
 }
 
 /// Who has this token. Comparing hashes tells nothing about the token.

@@ -2,6 +2,7 @@
 
 use super::{
     node::{Node, free_ports},
+    plan::Plan,
     traffic::Traffic,
     wait::{Failure, until},
 };
@@ -43,28 +44,6 @@ const PREFIX: &str = "quorate-dev-";
 /// A start probes every node, which takes longer on a busy machine.
 const START_MAX: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// What to start.
-pub(crate) struct Plan {
-    pub(crate) supervisors: u16,
-    /// `None`: a temporary SQLite file.
-    pub(crate) database: Option<String>,
-    /// The port of the first page. `None`: any free ports.
-    pub(crate) port: Option<u16>,
-    pub(crate) nodes: Nodes,
-    /// The user's own service, and the router's settings for it.
-    pub(crate) command: Vec<String>,
-    pub(crate) idempotent: Vec<String>,
-    pub(crate) path_key: String,
-    pub(crate) reads: Vec<String>,
-}
-
-/// What replicates the service.
-pub(crate) enum Nodes {
-    /// With these flags.
-    Sidecars(Vec<String>),
-    Library,
-}
 
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,

@@ -7,14 +7,15 @@ mod actions;
 mod cluster;
 mod control;
 mod node;
+mod plan;
 mod service;
 mod story;
 mod traffic;
 mod wait;
 
 pub(crate) use actions::Action;
-pub(crate) use cluster::{Nodes, Plan};
 pub(crate) use control::send;
+pub(crate) use plan::{Nodes, Plan};
 pub(crate) use service::serve as serve_plain;
 pub(crate) use story::tell;
 

@@ -1,7 +1,7 @@
 //! The process of a storage node.
 
 use super::{
-    cluster::{Nodes, Plan},
+    plan::{Nodes, Plan},
     wait::{Failure, until},
 };
 use crate::cli::print::plain;

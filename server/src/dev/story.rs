@@ -1,7 +1,8 @@
 //! `quorate dev --story`: a cluster under load loses its primary twice, gets its nodes back, and is then checked.
 
 use super::{
-    cluster::{Cluster, Plan},
+    cluster::Cluster,
+    plan::Plan,
     traffic::write_directly,
     wait::{Failure, until},
 };

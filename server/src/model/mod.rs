@@ -7,6 +7,7 @@ mod additions;
 mod availability;
 mod copies;
 mod import;
+pub(crate) mod operations;
 mod placement;
 mod repositories;
 mod sidecars;
@@ -34,7 +35,7 @@ pub use zones::{NodeZone, ZoneOperation, ZoneRequest};
 #[doc(hidden)]
 pub const JOIN_REASON: &str = "it joins by itself";
 
-use crate::operations::OperationRecord;
+use operations::OperationRecord;
 use quorate_router::RouterStatus;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

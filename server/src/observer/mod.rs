@@ -3,19 +3,19 @@
 //! One task reads, and every request is answered from its last result. So the load on the supervisor and on the database
 //! does not depend on the number of requests. It has a thread of its own, with a lower priority than the supervisor's.
 
-pub(crate) mod facts;
 mod reader;
 
-pub(crate) use facts::{Facts, NodeFacts};
-
 use crate::{
+    facts::Facts,
+    model::{Answer, VERSION},
     overview::{self, Built},
     text,
+    words::millis,
 };
 use actix_web::web::Bytes;
 use quorate::Supervisor;
 use quorate_router::{Waiting, background::Background};
-use reader::Reader;
+use reader::{Changed, Reader, WatchedRouter};
 use std::{
     io,
     sync::{Arc, OnceLock},
@@ -44,21 +44,6 @@ const PATIENCE: (Duration, Duration) = (Duration::from_millis(150), Duration::fr
 /// Maximum number of event streams. Further clients are refused, and try again.
 const STREAMS_MAX: usize = 200;
 
-/// When something last changed.
-#[derive(Debug, Clone, Copy)]
-struct Changed {
-    /// A verdict about a node.
-    verdict: Instant,
-    /// Something that was changed through this API.
-    operation: Instant,
-}
-
-impl Changed {
-    fn last(self) -> Instant {
-        self.verdict.max(self.operation)
-    }
-}
-
 /// The last state that was read.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
@@ -79,19 +64,30 @@ impl Snapshot {
         }
     }
 
-    /// The whole state as JSON, which all clients share.
-    pub(crate) fn json(&self) -> Bytes {
-        let written = || text::to_json(&self.built.data).map(Bytes::from).unwrap_or_default();
-        self.json.get_or_init(written).clone()
+    /// A part of the state as a response.
+    pub(crate) fn answer<'a, T>(&'a self, data: &'a T) -> Answer<&'a T> {
+        let age_ms = millis(self.built.age.saturating_add(self.at.elapsed()));
+        Answer { v: VERSION, from: self.built.from.clone(), source: self.built.source, age_ms, data }
     }
 
-    /// The same without most nodes that are well, so that it stays short in a large cluster.
-    pub(crate) fn brief_json(&self) -> Bytes {
+    /// The whole state as a response in JSON.
+    pub(crate) fn whole(&self) -> [Bytes; 3] {
+        self.around(self.json.get_or_init(|| text::to_json(&self.built.data).unwrap_or_default().into()))
+    }
+
+    /// The state without most healthy nodes, so that it stays short in a large cluster.
+    pub(crate) fn brief(&self) -> [Bytes; 3] {
         if !self.built.is_long() {
-            return self.json();
+            return self.whole();
         }
-        let written = || text::to_json(&self.built.brief()).map(Bytes::from).unwrap_or_default();
-        self.brief_json.get_or_init(written).clone()
+        self.around(self.brief_json.get_or_init(|| text::to_json(&self.built.brief()).unwrap_or_default().into()))
+    }
+
+    /// A response with data that is serialized once for all clients.
+    fn around(&self, data: &Bytes) -> [Bytes; 3] {
+        let around = text::to_json(&self.answer(&())).unwrap_or_default();
+        let before = around.strip_suffix("null}").unwrap_or_default().to_owned();
+        [before.into(), data.clone(), Bytes::from_static(b"}")]
     }
 
     /// Whether this can answer a request of this time, after the cluster changed at `changed`.
@@ -126,9 +122,6 @@ pub(crate) struct Observer {
     pub(crate) reads: Background,
     router: WatchedRouter,
 }
-
-/// The calls that wait in the router beside the supervisor, if there is one.
-type WatchedRouter = Arc<OnceLock<Arc<Waiting>>>;
 
 impl Observer {
     pub(crate) fn start<C: Clone + Send + Sync + 'static>(supervisor: Supervisor<C>) -> io::Result<Observer> {

@@ -1,9 +1,6 @@
 //! Reads the facts: from memory each time, from the database as often as they can change.
 
-use super::{
-    Changed, WatchedRouter,
-    facts::{CompleteUntil, DAY, Facts, NodeFacts, Timed, outdated_servers, vacuum_blocker},
-};
+use crate::facts::{CompleteUntil, DAY, Facts, NodeFacts, Timed, outdated_servers, vacuum_blocker};
 use futures_util::future::join_all;
 use quorate::{
     ClusterStatus, Supervisor,
@@ -16,7 +13,13 @@ use quorate::{
     },
     store::{Operation, OperationSearch, UnfinishedCopy, VacuumBlocker},
 };
-use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
+use quorate_router::Waiting;
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
@@ -38,6 +41,24 @@ const UNFINISHED: u32 = 1_000;
 const FORGOTTEN: Duration = Duration::from_secs(600);
 /// How long a read of the overview waits for its slow parts.
 const QUICK: Duration = Duration::from_millis(50);
+
+/// When something last changed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Changed {
+    /// A verdict about a node.
+    pub(super) verdict: Instant,
+    /// Something that was changed through this API.
+    pub(super) operation: Instant,
+}
+
+impl Changed {
+    pub(super) fn last(self) -> Instant {
+        self.verdict.max(self.operation)
+    }
+}
+
+/// The calls that wait in the router beside the supervisor, if there is one.
+pub(super) type WatchedRouter = Arc<OnceLock<Arc<Waiting>>>;
 
 #[derive(Clone, Copy)]
 struct Pauses {

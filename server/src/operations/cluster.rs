@@ -1,11 +1,12 @@
 //! Operations on nodes, supervisors and settings.
 
 use super::{
-    jobs::{Context, Prepared, done, parsed},
-    no_zone,
+    requests::{Context, Prepared, done, parsed},
+    zones::no_zone,
 };
 use crate::{
-    api::{Refusal, target},
+    refusal::Refusal,
+    target,
     words::{duration, millis, parse_duration},
 };
 use quorate::rules::{

@@ -1,13 +1,14 @@
 //! Drains of nodes, and whether the nodes can be stopped then.
 
 use super::{
-    jobs::{Context, Prepared, done},
     primaries::{report_moves, took},
+    requests::{Context, Prepared, done},
 };
 use crate::{
-    api::{Refusal, target},
     explain::lacking,
     overview::sidecars::unreliable,
+    refusal::Refusal,
+    target,
     words::{count, duration, number, quoted},
 };
 use quorate::{

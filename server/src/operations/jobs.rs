@@ -1,21 +1,19 @@
-//! Plans operations, and carries them out on a thread of their own, once for each id.
+//! Carries operations out on a thread of their own, once for each id.
 
-use super::{Operation, OperationReport, OperationState, Request, cluster, drain, primaries, repositories};
-use crate::{access::Caller, api::Refusal, observer::Observer};
-use actix_web::{ResponseError, http::StatusCode};
-use futures_util::future::BoxFuture;
-use quorate::{
-    Error, Supervisor,
-    rules::{election::ElectionFacts, epoch::Epoch},
-    store::{Current, NewOperation},
+use super::requests::{Context, Prepared, Progress, Request};
+use crate::{
+    access::Caller,
+    history::Stored,
+    model::operations::{OperationReport, OperationState},
+    observer::Observer,
+    refusal::Refusal,
 };
+use actix_web::{ResponseError, http::StatusCode};
+use quorate::{Error, Supervisor, rules::epoch::Epoch, store::NewOperation};
 use quorate_router::background::Background;
-use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    fmt::Display,
     io,
-    str::FromStr,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -33,26 +31,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// The longest.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// The state of an operation.
-#[derive(Debug, Clone)]
-pub(crate) enum Progress {
-    /// What was done so far.
-    Running(String),
-    /// An attempt failed, and the next one follows.
-    Failing(Refusal),
-    Ended(Result<OperationReport, Refusal>),
-}
-
 type Running = BTreeMap<String, (serde_json::Value, watch::Receiver<Progress>)>;
-
-/// The result of an operation as it is stored: the same request gets the same answer again.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Stored {
-    Done(OperationReport),
-    /// HTTP status, and the error.
-    Refused(u16, String),
-}
 
 /// The operations of this supervisor. Clones share them.
 #[derive(Clone)]
@@ -180,15 +159,6 @@ async fn carry_out<C: Clone + Send + Sync + 'static>(
     ended
 }
 
-impl Stored {
-    /// The operation has ended, even if this fails.
-    pub(crate) async fn record<C: Clone + Send + Sync + 'static>(&self, at: &Supervisor<C>, id: &str) {
-        if let Err(error) = at.operation_end(id, &serde_json::to_string(self).unwrap_or_default()).await {
-            tracing::warn!(%error, operation = id, "the result of an operation cannot be recorded");
-        }
-    }
-}
-
 /// Records that an operation is not tried any more. Until that succeeds, other supervisors believe that it goes on.
 async fn give_up<C: Clone + Send + Sync + 'static>(supervisor: &Supervisor<C>, id: &str, why: &Refusal) -> Refusal {
     let status = StatusCode::INTERNAL_SERVER_ERROR.as_u16();
@@ -198,116 +168,4 @@ async fn give_up<C: Clone + Send + Sync + 'static>(supervisor: &Supervisor<C>, i
         sleep(BACKOFF_MAX).await;
     }
     Refusal::stored(status, error)
-}
-
-/// The supervisor that carries out an operation, and who asked for it.
-pub(crate) struct Context<C> {
-    pub(crate) supervisor: Supervisor<C>,
-    pub(crate) actor: String,
-    pub(crate) reason: String,
-    /// The epoch that the repository must still have.
-    pub(crate) expect: Option<Epoch>,
-    pub(crate) progress: Option<Arc<watch::Sender<Progress>>>,
-}
-
-/// Checks an operation, and returns what it would do. Changes nothing.
-pub(super) async fn prepare<C: Clone + Send + Sync + 'static>(
-    context: Context<C>,
-    operation: Operation,
-) -> Result<Prepared, Refusal> {
-    match operation {
-        Operation::Switchover { repository, to } => primaries::switchover(context, &repository, &to).await,
-        Operation::Drain { node, virtual_storage, for_ms } => {
-            drain::drain(context, &node, virtual_storage.as_deref(), for_ms).await
-        }
-        Operation::Undrain { node, virtual_storage } => {
-            drain::undrain(context, &node, virtual_storage.as_deref()).await
-        }
-        Operation::Pause { for_ms } => primaries::pause(context, for_ms),
-        Operation::Resume => primaries::resume(context).await,
-        Operation::Balance { virtual_storage } => primaries::balance(context, virtual_storage.as_deref()).await,
-        Operation::Priority { node, virtual_storage, priority } => {
-            cluster::priority(context, &node, virtual_storage.as_deref(), priority).await
-        }
-        Operation::ClearPenalty { node, virtual_storage } => {
-            cluster::clear_penalty(context, &node, virtual_storage.as_deref())
-        }
-        Operation::Repair => Ok(cluster::repair(context)),
-        Operation::Settings { set } => cluster::settings(context, set).await,
-        Operation::RemoveSupervisor { name } => cluster::remove_supervisor(context, &name).await,
-        Operation::ReplicationFactor { repository, factor } => {
-            repositories::replication_factor(context, &repository, factor).await
-        }
-        Operation::AcceptDataloss { repository, keep } => {
-            repositories::accept_dataloss(context, &repository, &keep).await
-        }
-        Operation::RepoAdd { path, virtual_storage, replicas } => {
-            repositories::add(context, &path, virtual_storage, &replicas).await
-        }
-        Operation::RepoRename { repository, to } => repositories::rename(context, &repository, &to).await,
-        Operation::RepoRemove { repository } => repositories::remove(context, &repository).await,
-    }
-}
-
-/// An operation that was checked: what will happen, and the work.
-pub(crate) struct Prepared {
-    pub(crate) plan: OperationReport,
-    /// `None`: it is as wanted already.
-    work: Option<BoxFuture<'static, Result<OperationReport, Refusal>>>,
-}
-
-impl Prepared {
-    /// There is nothing to change.
-    pub(super) fn nothing(text: String) -> Prepared {
-        Prepared { plan: OperationReport { text, ..Default::default() }, work: None }
-    }
-
-    pub(super) fn new(
-        text: String,
-        before: impl Into<Option<String>>,
-        work: impl Future<Output = Result<OperationReport, Error>> + Send + 'static,
-    ) -> Prepared {
-        Prepared::refusable(text, before, async move { Ok(work.await?) })
-    }
-
-    /// For work with errors of its own.
-    pub(super) fn refusable(
-        text: String,
-        before: impl Into<Option<String>>,
-        work: impl Future<Output = Result<OperationReport, Refusal>> + Send + 'static,
-    ) -> Prepared {
-        let plan = OperationReport { text, before: before.into(), changes: true, ..Default::default() };
-        Prepared { plan, work: Some(Box::pin(work)) }
-    }
-
-    pub(super) fn with_details(mut self, details: Vec<String>) -> Prepared {
-        self.plan.details = details;
-        self
-    }
-}
-
-/// The result of the work.
-pub(super) fn done(text: String, after: impl Into<Option<String>>) -> OperationReport {
-    OperationReport { text, after: after.into(), ..Default::default() }
-}
-
-impl<C: Clone + Send + Sync + 'static> Context<C> {
-    /// Fails if the repository is not under the expected epoch any more.
-    pub(super) fn check_epoch(&self, facts: &ElectionFacts) -> Result<(), Error> {
-        if self.expect.is_none() || self.expect == facts.epoch {
-            return Ok(());
-        }
-        Err(Error::StaleEpoch(Current { epoch: facts.epoch, primary: facts.primary.clone() }))
-    }
-}
-
-/// Reads a name of a request. The error says which.
-pub(crate) fn parsed<T: FromStr<Err: Display>>(field: &str, value: &str) -> Result<T, Refusal> {
-    value.parse().map_err(|error| Refusal::invalid(format!("{field} {value:?} is not allowed: {error}")))
-}
-
-/// A primary with its epoch, as in `g1 (epoch 1.5)`.
-pub(super) fn primary_of(facts: &ElectionFacts) -> String {
-    let epoch = facts.epoch.map(|epoch| format!(" (epoch {epoch})")).unwrap_or_default();
-    facts.primary.as_ref().map_or_else(|| "none".to_owned(), |primary| format!("{primary}{epoch}"))
 }

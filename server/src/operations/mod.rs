@@ -4,7 +4,6 @@
 
 mod cluster;
 mod drain;
-mod history;
 mod jobs;
 mod placement;
 mod primaries;
@@ -14,269 +13,70 @@ mod requests;
 mod sidecars;
 mod zones;
 
-pub(crate) use history::{History, Recorded, record};
-pub(crate) use jobs::{Context, Jobs, Progress, Stored, parsed};
+pub use crate::model::operations::{Operation, OperationRecord, OperationReport, OperationRequest, OperationState};
+pub(crate) use jobs::Jobs;
 pub(crate) use repositories::is_recorded_from;
-pub(crate) use requests::Request;
+pub(crate) use requests::{Context, Progress, Request, check_texts, parsed};
 pub(crate) use zones::no_zone;
 
-use crate::{
-    access::Role,
-    api::mount,
-    model::{Lookup, PlacementRequest, ReplicaRemoval, Resync, Verification, ZoneRequest},
-};
-use actix_web::web::ServiceConfig;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use std::collections::BTreeMap;
-use utoipa::ToSchema;
+use crate::{access::Role, refusal::Refusal};
+use requests::{Prepared, Terms};
 
-/// A planned change.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Operation {
-    /// Makes another storage the primary of a repository.
-    Switchover {
-        /// The repository.
-        repository: Lookup,
-        /// The new primary.
-        to: String,
-    },
-    /// Moves all primaries off a node, and keeps them off.
-    Drain {
-        /// Storage name of the node.
-        node: String,
-        /// Its virtual storage, if there are several.
-        virtual_storage: Option<String>,
-        /// When it ends by itself; `null`: with `undrain`.
-        for_ms: Option<u64>,
-    },
-    /// Ends a drain.
-    Undrain {
-        /// Storage name of the node.
-        node: String,
-        /// Its virtual storage, if there are several.
-        virtual_storage: Option<String>,
-    },
-    /// Replaces no failed primary for a while.
-    Pause {
-        /// When it ends by itself.
-        for_ms: u64,
-    },
-    /// Ends a pause.
-    Resume,
-    /// Spreads primaries over the healthy nodes again.
-    Balance {
-        /// The virtual storage, if there are several.
-        virtual_storage: Option<String>,
-    },
-    /// Sets a node's priority in elections.
-    Priority {
-        /// Storage name of the node.
-        node: String,
-        /// Its virtual storage, if there are several.
-        virtual_storage: Option<String>,
-        /// Higher ones are preferred; 0: never primary. Default 100.
-        priority: u16,
-    },
-    /// Removes the election penalty that a node got for a failure.
-    ClearPenalty {
-        /// Storage name of the node.
-        node: String,
-        /// Its virtual storage, if there are several.
-        virtual_storage: Option<String>,
-    },
-    /// Sets the number of storages that should have a replica of a repository.
-    ReplicationFactor {
-        /// The repository.
-        repository: Lookup,
-        /// The number.
-        factor: u32,
-    },
-    /// Declares a replica to be the valid one. Writes that only others have are lost.
-    AcceptDataloss {
-        /// The repository.
-        repository: Lookup,
-        /// The storage with that replica.
-        keep: String,
-    },
-    /// Goes on with a database that is an older backup.
-    Repair,
-    /// Changes settings of the whole cluster.
-    Settings {
-        /// New values by name. Empty: only shows the settings.
-        set: BTreeMap<String, Value>,
-    },
-    /// Removes a supervisor that will not return.
-    RemoveSupervisor {
-        /// Its name.
-        name: String,
-    },
-    /// Records a new repository.
-    RepoAdd {
-        /// Its path.
-        path: String,
-        /// Its virtual storage, if there are several.
-        virtual_storage: Option<String>,
-        /// The storages that have a replica. Empty: all.
-        replicas: Vec<String>,
-    },
-    /// Changes a repository's path in the records.
-    RepoRename {
-        /// The repository.
-        repository: Lookup,
-        /// The new path.
-        to: String,
-    },
-    /// Removes the records of a repository. Its files stay on the nodes.
-    RepoRemove {
-        /// The repository.
-        repository: Lookup,
-    },
-}
-
-/// A request to change something.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct OperationRequest {
-    /// What to do.
-    pub operation: Operation,
-    /// Why, for the history. Operations that need the role `admin` need it.
-    #[serde(default)]
-    pub reason: Option<String>,
-    /// Only if the repository is still under this epoch.
-    #[serde(default)]
-    pub expect: Option<String>,
-    /// Only say what would happen.
-    #[serde(default)]
-    pub dry_run: bool,
-}
-
-/// Maximum length of a reason, in characters. The history, and each event of the page, contain it.
-const REASON_MAX: usize = 1_000;
-/// Maximum length of a request, in bytes of JSON. It is recorded as a whole.
-const REQUEST_MAX: usize = 16 * 1_024;
-
-/// Mounts each request beside [`OperationRequest`] under its path.
-pub(crate) fn routes<C: Clone + Send + Sync + 'static>(api: &mut ServiceConfig) {
-    mount::<C, PlacementRequest>(api, "/placement");
-    mount::<C, ReplicaRemoval>(api, "/removals");
-    mount::<C, Resync>(api, "/resyncs");
-    mount::<C, Verification>(api, "/verifications");
-    mount::<C, ZoneRequest>(api, "/zones");
-}
-
-/// Checks that a request and its reason can be recorded. The error says what is allowed.
-pub(crate) fn check_texts(request: &impl Serialize, reason: Option<&str>) -> Result<(), String> {
-    let length = reason.map_or(0, |reason| reason.chars().count());
-    if length > REASON_MAX {
-        return Err(format!("reason has {length} characters: at most {REASON_MAX} are allowed"));
-    }
-    let request = serde_json::to_value(request).map_err(|error| error.to_string())?;
-    if has_nul(&request) {
-        return Err("a text contains the character NUL, which no database stores".to_owned());
-    }
-    let length = request.to_string().len();
-    if length > REQUEST_MAX {
-        return Err(format!("the request has {length} bytes: at most {REQUEST_MAX} are allowed"));
-    }
-    Ok(())
-}
-
-fn has_nul(value: &Value) -> bool {
-    match value {
-        Value::String(text) => text.contains('\0'),
-        Value::Array(values) => values.iter().any(has_nul),
-        Value::Object(fields) => fields.iter().any(|(name, value)| name.contains('\0') || has_nul(value)),
-        Value::Null | Value::Bool(_) | Value::Number(_) => false,
-    }
-}
-
-/// The response to a request to change something.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
-pub struct OperationReport {
-    /// The id of the operation, from the header `Idempotency-Key`.
-    pub id: String,
-    /// How far it is.
-    pub state: OperationState,
-    /// Whether something changes, or was changed. `false`: it is as wanted already.
-    pub changes: bool,
-    /// What will happen, or what happened, in one sentence.
-    pub text: String,
-    /// More about it, a line each.
-    pub details: Vec<String>,
-    /// How it was before.
-    pub before: Option<String>,
-    /// How it is now.
-    pub after: Option<String>,
-    /// The new epoch, if one repository got one.
-    pub epoch: Option<String>,
-    /// The next command to type. A drain and its plan name one exactly if the nodes cannot be stopped yet.
-    pub next: Option<String>,
-}
-
-/// How far an operation is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum OperationState {
-    /// Nothing was changed: this is the response to `dry_run`.
-    #[default]
-    Planned,
-    /// It goes on. The same request with the same key returns its progress.
-    Running,
-    /// It has ended.
-    Done,
-}
-
-/// A recorded operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct OperationRecord {
-    /// Its id.
-    pub id: String,
-    /// What was asked for, as a command.
-    pub command: String,
-    /// Who asked for it.
-    pub actor: String,
-    /// Why.
-    pub reason: String,
-    /// What happened; `null`: it runs, or was interrupted.
-    pub result: Option<String>,
-}
-
-impl Operation {
-    fn is_of_one_repository(&self) -> bool {
-        matches!(
-            self,
-            Operation::Switchover { .. }
-                | Operation::ReplicationFactor { .. }
-                | Operation::AcceptDataloss { .. }
-                | Operation::RepoRename { .. }
-                | Operation::RepoRemove { .. }
-        )
+impl Request for OperationRequest {
+    fn role(&self) -> Role {
+        self.operation.role()
     }
 
-    /// The role that it needs.
-    #[must_use]
-    pub fn role(&self) -> Role {
-        match self {
-            Operation::Switchover { .. }
-            | Operation::Drain { .. }
-            | Operation::Undrain { .. }
-            | Operation::Pause { .. }
-            | Operation::Resume
-            | Operation::Balance { .. }
-            | Operation::Priority { .. }
-            | Operation::ClearPenalty { .. }
-            | Operation::ReplicationFactor { .. } => Role::Operator,
-            // Applications create the repositories of their users.
-            Operation::RepoAdd { .. } => Role::Application,
-            Operation::Settings { set } if set.is_empty() => Role::Viewer,
-            Operation::AcceptDataloss { .. }
-            | Operation::Repair
-            | Operation::Settings { .. }
-            | Operation::RemoveSupervisor { .. }
-            | Operation::RepoRename { .. }
-            | Operation::RepoRemove { .. } => Role::Admin,
+    fn terms(&self) -> Terms<'_> {
+        Terms { reason: self.reason.as_deref(), expect: self.expect.as_deref(), dry_run: self.dry_run }
+    }
+
+    fn recorded(&self) -> String {
+        // Cannot fail: all keys are text.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    fn check(&self) -> Result<(), String> {
+        if self.expect.is_some() && !self.operation.is_of_one_repository() {
+            return Err(
+                "expect is not allowed here: it is for operations on one repository, which has an epoch".to_owned()
+            );
+        }
+        check_texts(self, self.reason.as_deref())
+    }
+
+    async fn prepare<C: Clone + Send + Sync + 'static>(self, context: Context<C>) -> Result<Prepared, Refusal> {
+        match self.operation {
+            Operation::Switchover { repository, to } => primaries::switchover(context, &repository, &to).await,
+            Operation::Drain { node, virtual_storage, for_ms } => {
+                drain::drain(context, &node, virtual_storage.as_deref(), for_ms).await
+            }
+            Operation::Undrain { node, virtual_storage } => {
+                drain::undrain(context, &node, virtual_storage.as_deref()).await
+            }
+            Operation::Pause { for_ms } => primaries::pause(context, for_ms),
+            Operation::Resume => primaries::resume(context).await,
+            Operation::Balance { virtual_storage } => primaries::balance(context, virtual_storage.as_deref()).await,
+            Operation::Priority { node, virtual_storage, priority } => {
+                cluster::priority(context, &node, virtual_storage.as_deref(), priority).await
+            }
+            Operation::ClearPenalty { node, virtual_storage } => {
+                cluster::clear_penalty(context, &node, virtual_storage.as_deref())
+            }
+            Operation::Repair => Ok(cluster::repair(context)),
+            Operation::Settings { set } => cluster::settings(context, set).await,
+            Operation::RemoveSupervisor { name } => cluster::remove_supervisor(context, &name).await,
+            Operation::ReplicationFactor { repository, factor } => {
+                repositories::replication_factor(context, &repository, factor).await
+            }
+            Operation::AcceptDataloss { repository, keep } => {
+                repositories::accept_dataloss(context, &repository, &keep).await
+            }
+            Operation::RepoAdd { path, virtual_storage, replicas } => {
+                repositories::add(context, &path, virtual_storage, &replicas).await
+            }
+            Operation::RepoRename { repository, to } => repositories::rename(context, &repository, &to).await,
+            Operation::RepoRemove { repository } => repositories::remove(context, &repository).await,
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Operations that move single primaries, spread them, or keep them from moving.
 
-use super::jobs::{Context, Prepared, Progress, done, parsed, primary_of};
+use super::requests::{Context, Prepared, Progress, done, parsed, primary_of};
 use crate::{
-    api::{Refusal, target},
     model::Lookup,
+    refusal::Refusal,
+    target,
     words::{count, duration, millis, number},
 };
 use quorate::{

@@ -1,16 +1,7 @@
 //! Removes replicas that should no longer exist.
 
-use super::{
-    history,
-    jobs::{Context, Prepared, Progress, done},
-    requests::{Request, Terms},
-};
-use crate::{
-    access::Role,
-    api::{Refusal, target},
-    model::ReplicaRemoval,
-    words::quoted,
-};
+use super::requests::{Context, Prepared, Progress, Request, Terms, done};
+use crate::{access::Role, history, model::ReplicaRemoval, refusal::Refusal, target, words::quoted};
 use quorate::{
     Error,
     replication::{RemovalError, RemovalScope},

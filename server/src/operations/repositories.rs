@@ -1,11 +1,7 @@
 //! Operations on single repositories.
 
-use super::jobs::{Context, Prepared, done, parsed, primary_of};
-use crate::{
-    api::{Refusal, target},
-    model::Lookup,
-    words::count,
-};
+use super::requests::{Context, Prepared, done, parsed, primary_of};
+use crate::{model::Lookup, refusal::Refusal, target, words::count};
 use quorate::{
     Error, Supervisor,
     rules::{

@@ -1,12 +1,17 @@
 //! What every operation has. A new one is a type with this trait and a path of its own, because [`Operation`](super::Operation) is released
 //! and cannot get variants.
 
-use super::{
-    OperationRequest, check_texts,
-    jobs::{Context, Prepared, prepare},
+use crate::{access::Role, model::operations::OperationReport, refusal::Refusal};
+use futures_util::future::BoxFuture;
+use quorate::{
+    Error, Supervisor,
+    rules::{election::ElectionFacts, epoch::Epoch},
+    store::Current,
 };
-use crate::{access::Role, api::Refusal};
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
+use std::{fmt::Display, str::FromStr, sync::Arc};
+use tokio::sync::watch;
 
 /// The fields that all requests share.
 pub(crate) struct Terms<'a> {
@@ -38,30 +43,116 @@ pub(crate) trait Request: Clone + Serialize + DeserializeOwned + Send + Sync + '
     ) -> impl Future<Output = Result<Prepared, Refusal>> + Send;
 }
 
-impl Request for OperationRequest {
-    fn role(&self) -> Role {
-        self.operation.role()
+/// The state of an operation.
+#[derive(Debug, Clone)]
+pub(crate) enum Progress {
+    /// What was done so far.
+    Running(String),
+    /// An attempt failed, and the next one follows.
+    Failing(Refusal),
+    Ended(Result<OperationReport, Refusal>),
+}
+
+/// The supervisor that carries out an operation, and who asked for it.
+pub(crate) struct Context<C> {
+    pub(crate) supervisor: Supervisor<C>,
+    pub(crate) actor: String,
+    pub(crate) reason: String,
+    /// The epoch that the repository must still have.
+    pub(crate) expect: Option<Epoch>,
+    pub(crate) progress: Option<Arc<watch::Sender<Progress>>>,
+}
+
+/// An operation that was checked: what will happen, and the work.
+pub(crate) struct Prepared {
+    pub(crate) plan: OperationReport,
+    /// `None`: it is as wanted already.
+    pub(super) work: Option<BoxFuture<'static, Result<OperationReport, Refusal>>>,
+}
+
+impl Prepared {
+    /// There is nothing to change.
+    pub(super) fn nothing(text: String) -> Prepared {
+        Prepared { plan: OperationReport { text, ..Default::default() }, work: None }
     }
 
-    fn terms(&self) -> Terms<'_> {
-        Terms { reason: self.reason.as_deref(), expect: self.expect.as_deref(), dry_run: self.dry_run }
+    pub(super) fn new(
+        text: String,
+        before: impl Into<Option<String>>,
+        work: impl Future<Output = Result<OperationReport, Error>> + Send + 'static,
+    ) -> Prepared {
+        Prepared::refusable(text, before, async move { Ok(work.await?) })
     }
 
-    fn recorded(&self) -> String {
-        // Cannot fail: all keys are text.
-        serde_json::to_string(self).unwrap_or_default()
+    /// For work with errors of its own.
+    pub(super) fn refusable(
+        text: String,
+        before: impl Into<Option<String>>,
+        work: impl Future<Output = Result<OperationReport, Refusal>> + Send + 'static,
+    ) -> Prepared {
+        let plan = OperationReport { text, before: before.into(), changes: true, ..Default::default() };
+        Prepared { plan, work: Some(Box::pin(work)) }
     }
 
-    fn check(&self) -> Result<(), String> {
-        if self.expect.is_some() && !self.operation.is_of_one_repository() {
-            return Err(
-                "expect is not allowed here: it is for operations on one repository, which has an epoch".to_owned()
-            );
+    pub(super) fn with_details(mut self, details: Vec<String>) -> Prepared {
+        self.plan.details = details;
+        self
+    }
+}
+
+/// The result of the work.
+pub(super) fn done(text: String, after: impl Into<Option<String>>) -> OperationReport {
+    OperationReport { text, after: after.into(), ..Default::default() }
+}
+
+impl<C: Clone + Send + Sync + 'static> Context<C> {
+    /// Fails if the repository is not under the expected epoch any more.
+    pub(super) fn check_epoch(&self, facts: &ElectionFacts) -> Result<(), Error> {
+        if self.expect.is_none() || self.expect == facts.epoch {
+            return Ok(());
         }
-        check_texts(self, self.reason.as_deref())
+        Err(Error::StaleEpoch(Current { epoch: facts.epoch, primary: facts.primary.clone() }))
     }
+}
 
-    async fn prepare<C: Clone + Send + Sync + 'static>(self, context: Context<C>) -> Result<Prepared, Refusal> {
-        prepare(context, self.operation).await
+/// Reads a name of a request. The error says which.
+pub(crate) fn parsed<T: FromStr<Err: Display>>(field: &str, value: &str) -> Result<T, Refusal> {
+    value.parse().map_err(|error| Refusal::invalid(format!("{field} {value:?} is not allowed: {error}")))
+}
+
+/// A primary with its epoch, as in `g1 (epoch 1.5)`.
+pub(super) fn primary_of(facts: &ElectionFacts) -> String {
+    let epoch = facts.epoch.map(|epoch| format!(" (epoch {epoch})")).unwrap_or_default();
+    facts.primary.as_ref().map_or_else(|| "none".to_owned(), |primary| format!("{primary}{epoch}"))
+}
+
+/// Maximum length of a reason, in characters. The history, and each event of the page, contain it.
+const REASON_MAX: usize = 1_000;
+/// Maximum length of a request, in bytes of JSON. It is recorded as a whole.
+const REQUEST_MAX: usize = 16 * 1_024;
+
+/// Checks that a request and its reason can be recorded. The error says what is allowed.
+pub(crate) fn check_texts(request: &impl Serialize, reason: Option<&str>) -> Result<(), String> {
+    let length = reason.map_or(0, |reason| reason.chars().count());
+    if length > REASON_MAX {
+        return Err(format!("reason has {length} characters: at most {REASON_MAX} are allowed"));
+    }
+    let request = serde_json::to_value(request).map_err(|error| error.to_string())?;
+    if has_nul(&request) {
+        return Err("a text contains the character NUL, which no database stores".to_owned());
+    }
+    let length = request.to_string().len();
+    if length > REQUEST_MAX {
+        return Err(format!("the request has {length} bytes: at most {REQUEST_MAX} are allowed"));
+    }
+    Ok(())
+}
+
+fn has_nul(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.contains('\0'),
+        Value::Array(values) => values.iter().any(has_nul),
+        Value::Object(fields) => fields.iter().any(|(name, value)| name.contains('\0') || has_nul(value)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }
 }

@@ -1,15 +1,13 @@
 //! Compares and replaces the replicas of sidecars.
 
-use super::{
-    OperationReport, history,
-    jobs::{Context, Prepared, Progress, done, parsed},
-    requests::{Request, Terms},
-};
+use super::requests::{Context, Prepared, Progress, Request, Terms, done, parsed};
 use crate::{
     access::Role,
-    api::{Refusal, target},
-    model::{Resync, Verification},
+    history,
+    model::{Resync, Verification, operations::OperationReport},
     overview::sidecars::{findings, sentence},
+    refusal::Refusal,
+    target,
     words::{count, quoted},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};

@@ -2,13 +2,13 @@
 
 use super::{
     drain::{Drained, drain_all, undrain_all},
-    jobs::{Context, Prepared, done, parsed},
-    requests::{Request, Terms},
+    requests::{Context, Prepared, Request, Terms, done, parsed},
 };
 use crate::{
     access::Role,
-    api::{Refusal, target},
     model::{ZoneOperation, ZoneRequest},
+    refusal::Refusal,
+    target,
     words::{quoted, short_duration},
 };
 use quorate::{

@@ -1,9 +1,9 @@
 //! How many replicas wait for a catch-up, and what to do if nobody makes it.
 
-use super::status::problem;
+use super::problem::problem;
 use crate::{
+    facts::Facts,
     model::{Level, Problem},
-    observer::Facts,
     words::{count, duration, millis, quoted},
 };
 use quorate::{

@@ -3,6 +3,7 @@
 mod copies;
 mod nodes;
 pub(crate) mod placement;
+mod problem;
 mod repositories;
 pub(crate) mod sidecars;
 mod status;
@@ -12,16 +13,13 @@ mod tests;
 pub(crate) use nodes::verdict;
 
 use crate::{
+    facts::{CompleteUntil, DAY, Facts, NodeFacts},
+    history::{History, Recorded},
     model::{
         AssumedQuorum, AvailabilityCounts, Change, Completeness, Database, FullOverview, FullWhatIf, Move, Node,
         NodeZone, Overview, Source, Supervisor, SupervisorState, WhatIf,
     },
-    observer::{
-        Facts, NodeFacts,
-        facts::{CompleteUntil, DAY},
-    },
-    operations::{History, Recorded},
-    words::{millis, recusal_reason},
+    words::{age_ms, millis, recusal_reason},
 };
 use quorate::{
     SupervisorStatus,
@@ -31,7 +29,6 @@ use quorate::{
         inspection::{ChangeSummary, Conditions, Elections, Impact, StateCount},
         labels::{ClusterLabels, Zone},
         sidecar::Details,
-        time::Age,
     },
     store::Operation,
 };
@@ -257,15 +254,11 @@ fn combined(primaries: &[ChangeSummary], operations: &[Operation], read: Duratio
     all
 }
 
-fn age(Age(micros): Age) -> u64 {
-    millis(Duration::from_micros(u64::try_from(micros).unwrap_or(0)))
-}
-
 /// `read`: time since they were read.
 pub(crate) fn changes_of_primaries(primaries: &[ChangeSummary], read: Duration) -> impl Iterator<Item = Change> {
     primaries.iter().map(move |change| Change {
-        age_ms: age(change.last).saturating_add(millis(read)),
-        took_ms: age(change.first).saturating_sub(age(change.last)),
+        age_ms: age_ms(change.last).saturating_add(millis(read)),
+        took_ms: age_ms(change.first).saturating_sub(age_ms(change.last)),
         virtual_storage: change.virtual_storage.as_ref().map(ToString::to_string).unwrap_or_default(),
         repositories: change.repositories,
         path: change.relative_path.as_ref().filter(|_| change.repositories == 1).map(ToString::to_string),
@@ -282,8 +275,8 @@ pub(crate) fn changes_of_primaries(primaries: &[ChangeSummary], read: Duration) 
 /// `read`: time since they were read.
 pub(crate) fn changes_of_operations(history: History, read: Duration) -> impl Iterator<Item = Change> {
     history.entries.into_iter().map(move |Recorded { last, first, supervisor, record }| Change {
-        age_ms: age(last).saturating_add(millis(read)),
-        took_ms: age(first).saturating_sub(age(last)),
+        age_ms: age_ms(last).saturating_add(millis(read)),
+        took_ms: age_ms(first).saturating_sub(age_ms(last)),
         supervisors: vec![supervisor],
         operation: Some(record),
         ..Change::default()

@@ -1,8 +1,8 @@
 //! The nodes with their votes.
 
 use crate::{
+    facts::{Facts, NodeFacts},
     model::{Node, Verdict, Vote},
-    observer::{Facts, NodeFacts},
     words::{millis, vote_reason},
 };
 use quorate::rules::{election::StorageAttributes, health};

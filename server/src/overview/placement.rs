@@ -1,10 +1,8 @@
 //! Moves and the load of nodes as the API shows them, and what `status` says about them.
 
-use super::{
-    sidecars::Reports,
-    status::{LISTED_MAX, problem},
-};
+use super::problem::{LISTED_MAX, problem};
 use crate::{
+    facts::Reports,
     model::{Level, Membership, NodeLoad, PendingDeletion, Placement, Problem, ReplicaMove},
     words::{count, millis, number, quoted, size},
 };

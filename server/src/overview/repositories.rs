@@ -1,6 +1,6 @@
 //! Why repositories cannot be written, and how many lack copies.
 
-use super::status::problem;
+use super::problem::problem;
 use crate::{
     model::{Level, Problem},
     words::{count, number},

@@ -1,24 +1,21 @@
 //! What sidecars report, as sentences.
 
-use super::status::{LISTED_MAX, problem};
+use super::problem::{LISTED_MAX, problem};
 use crate::{
+    facts::{Facts, Reports},
     model::{Level, Problem},
-    observer::Facts,
     words::{count, duration, millis, quoted, size},
 };
 use quorate::rules::{
     election::ElectionFacts,
     ids::NodeId,
-    sidecar::{Condition, Details, Finding, Report, needs_check},
+    sidecar::{Condition, Details, Finding, needs_check},
 };
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-
-/// The last report of each sidecar, or why there is none.
-pub(crate) type Reports = BTreeMap<NodeId, Result<Report, String>>;
 
 /// How long replicas may take to outvote their primary.
 const VOTE_MAX: Duration = Duration::from_secs(60);

@@ -1,9 +1,13 @@
 //! Whether users are affected, by what, and what to do next.
 
-use super::{copies, placement, repositories, sidecars};
+use super::{
+    copies, placement,
+    problem::{LISTED_MAX, problem},
+    repositories, sidecars,
+};
 use crate::{
+    facts::{Facts, NodeFacts},
     model::{Level, Placement, Problem, Repositories, Status, Supervisor, SupervisorState},
-    observer::{Facts, NodeFacts},
     words::{count, duration, millis, number, quoted, vote_reason},
 };
 use quorate::rules::{
@@ -12,9 +16,6 @@ use quorate::rules::{
     inspection::AccessCounts,
 };
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Maximum number of problems of one kind that are listed.
-pub(super) const LISTED_MAX: usize = 5;
 
 pub(super) fn status(
     facts: &Facts,
@@ -85,10 +86,6 @@ fn headline(
         unavailable if unavailable == counted.total => format!("None of {all} can be written."),
         unavailable => format!("{} of {all} cannot be written. All others are served.", number(unavailable)),
     }
-}
-
-pub(super) fn problem(level: Level, text: String, command: impl Into<Option<String>>) -> Problem {
-    Problem { level, text, command: command.into() }
 }
 
 fn of_the_supervisor(facts: &Facts) -> Vec<Problem> {

@@ -1,7 +1,7 @@
 use super::build;
 use crate::{
+    facts::{Facts, NodeFacts, Timed},
     model::{Level, Source, Verdict},
-    observer::{Facts, NodeFacts, facts::Timed},
 };
 use quorate::{
     ClusterStatus,

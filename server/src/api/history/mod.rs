@@ -2,19 +2,16 @@
 
 mod search;
 
-use super::{Api, Refusal, json};
+use super::{Api, json};
 use crate::{
     access::Role,
     model::{Change, FullChange, HistoryKind, Lookup, PrimaryChange},
-    words::millis,
+    refusal::Refusal,
+    words::age_ms,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 use jiff::{SignedDuration, Timestamp};
-use quorate::{
-    Error, Supervisor,
-    rules::{election::Target, time::Age},
-    store,
-};
+use quorate::{Error, Supervisor, rules::election::Target, store};
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -34,10 +31,6 @@ pub(super) fn change(of: &store::PrimaryChange) -> PrimaryChange {
         supervisor: of.supervisor.as_ref().map(ToString::to_string),
         epoch: of.epoch.to_string(),
     }
-}
-
-fn age_ms(Age(micros): Age) -> u64 {
-    millis(Duration::from_micros(u64::try_from(micros).unwrap_or(0)))
 }
 
 /// The time of something that happened this long ago.

@@ -1,13 +1,14 @@
 //! Searches the history of the cluster. Each source is read until it has enough entries that pass all filters, so that later entries
 //! which do not pass hide no earlier ones.
 
-use super::{LISTED_MAX, Refusal, Wanted, age_ms, at, described};
+use super::{LISTED_MAX, Wanted, at, described};
 use crate::{
+    facts::DAY,
+    history::{History, record},
     model::{Change, FullChange, HistoryKind, Verdict},
-    observer::facts::DAY,
-    operations::{History, record},
     overview::{changes_of_operations, changes_of_primaries},
-    words::{duration, number, quoted},
+    refusal::Refusal,
+    words::{age_ms, duration, number, quoted},
 };
 use quorate::{
     Error, Supervisor,

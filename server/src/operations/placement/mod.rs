@@ -3,15 +3,12 @@
 mod nodes;
 mod replicas;
 
-use super::{
-    check_texts, history,
-    jobs::{Context, Prepared},
-    requests::{Request, Terms},
-};
+use super::requests::{Context, Prepared, Request, Terms, check_texts};
 use crate::{
     access::Role,
-    api::Refusal,
+    history,
     model::{PlacementOperation, PlacementRequest},
+    refusal::Refusal,
     words::{count, duration, number, quoted, size},
 };
 use quorate::{

@@ -2,9 +2,10 @@
 
 use super::{extent, lines};
 use crate::{
-    api::{Refusal, target},
     model::JOIN_REASON,
-    operations::jobs::{Prepared, done, parsed},
+    operations::requests::{Prepared, done, parsed},
+    refusal::Refusal,
+    target,
     words::count,
 };
 use quorate::{

@@ -2,12 +2,10 @@
 
 use super::{extent, lines};
 use crate::{
-    api::{Refusal, target},
-    model::Lookup,
-    operations::{
-        OperationReport,
-        jobs::{Context, Prepared, done, parsed},
-    },
+    model::{Lookup, operations::OperationReport},
+    operations::requests::{Context, Prepared, done, parsed},
+    refusal::Refusal,
+    target,
     words::{count, size},
 };
 use quorate::{

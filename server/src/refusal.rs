@@ -1,9 +1,9 @@
 //! Errors of the API.
 
-use super::body::json;
 use crate::{
     access::{Caller, Role},
     model::{Failure, FullFailure, Primary},
+    response::json,
 };
 use actix_web::{
     HttpRequest, HttpResponse, HttpResponseBuilder, ResponseError,

@@ -1,7 +1,9 @@
 //! Which repository a request is about.
 
-use super::Refusal;
-use crate::model::{self, Lookup};
+use crate::{
+    model::{self, Lookup},
+    refusal::Refusal,
+};
 use quorate::{
     Supervisor,
     rules::{
@@ -77,7 +79,7 @@ pub(crate) fn no_node<C: Clone + Send + Sync + 'static>(name: &str, at: &Supervi
 }
 
 /// A primary with the address of its node.
-pub(super) fn primary<C: Clone + Send + Sync + 'static>(of: &Primary, at: &Supervisor<C>) -> model::Primary {
+pub(crate) fn primary<C: Clone + Send + Sync + 'static>(of: &Primary, at: &Supervisor<C>) -> model::Primary {
     let node = at.node(&NodeId::new(of.virtual_storage.clone(), of.storage.clone()));
     model::Primary { address: node.map(|node| node.address().to_string()), ..of.into() }
 }

@@ -1,9 +1,6 @@
 //! The state of a cluster at one time, as plain values.
 
-use crate::{
-    overview::sidecars::Reports,
-    words::{duration, millis, number},
-};
+use crate::words::{duration, millis, number};
 use quorate::{
     ClusterStatus,
     messages::health::NodeHealth,
@@ -16,7 +13,7 @@ use quorate::{
         inspection::{ChangeSummary, StateCount},
         labels::ClusterLabels,
         settings::Settings,
-        sidecar::Details,
+        sidecar::{Details, Report},
     },
     store::{Operation, UnfinishedCopy, VacuumBlocker},
 };
@@ -26,6 +23,9 @@ use tokio::time::Instant;
 
 /// Time covered by the list of changes.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
+
+/// The last report of each sidecar, or why there is none.
+pub(crate) type Reports = BTreeMap<NodeId, Result<Report, String>>;
 
 /// A value and its age.
 #[derive(Debug, Clone)]

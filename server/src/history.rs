@@ -1,12 +1,33 @@
 //! Operations in the history: as commands to type, with what became of them.
 
-use super::{Operation, OperationRecord, OperationRequest, jobs::Stored};
 use crate::{
-    model::Lookup,
+    model::{
+        Lookup,
+        operations::{Operation, OperationRecord, OperationReport, OperationRequest},
+    },
     words::{number, quoted, short_duration},
 };
-use quorate::rules::time::Age;
+use quorate::{Supervisor, rules::time::Age};
+use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
+
+/// The result of an operation as it is stored: the same request gets the same answer again.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Stored {
+    Done(OperationReport),
+    /// HTTP status, and the error.
+    Refused(u16, String),
+}
+
+impl Stored {
+    /// The operation has ended, even if this fails.
+    pub(crate) async fn record<C: Clone + Send + Sync + 'static>(&self, at: &Supervisor<C>, id: &str) {
+        if let Err(error) = at.operation_end(id, &serde_json::to_string(self).unwrap_or_default()).await {
+            tracing::warn!(%error, operation = id, "the result of an operation cannot be recorded");
+        }
+    }
+}
 
 impl Operation {
     /// The operation as it is typed, without the program's name.
@@ -58,7 +79,7 @@ impl Operation {
 }
 
 /// A repository as it is typed.
-pub(super) fn repository(of: &Lookup) -> String {
+pub(crate) fn repository(of: &Lookup) -> String {
     let path = of.path.as_deref().map(quoted).unwrap_or_default();
     of.id.map_or(path, |id| format!("--id {id}")) + &within(of.virtual_storage.as_ref())
 }

@@ -1,0 +1,23 @@
+//! The options of a cluster.
+
+/// What to start.
+pub(crate) struct Plan {
+    pub(crate) supervisors: u16,
+    /// `None`: a temporary SQLite file.
+    pub(crate) database: Option<String>,
+    /// The port of the first page. `None`: any free ports.
+    pub(crate) port: Option<u16>,
+    pub(crate) nodes: Nodes,
+    /// The user's own service, and the router's settings for it.
+    pub(crate) command: Vec<String>,
+    pub(crate) idempotent: Vec<String>,
+    pub(crate) path_key: String,
+    pub(crate) reads: Vec<String>,
+}
+
+/// What replicates the service.
+pub(crate) enum Nodes {
+    /// With these flags.
+    Sidecars(Vec<String>),
+    Library,
+}
