@@ -3,6 +3,7 @@
 //! The tables below are the rules. Files with violations in `tests/tidy/planted` prove that each rule is enforced.
 
 mod links;
+mod order;
 mod packages;
 mod source;
 
@@ -193,10 +194,7 @@ const CRATES: &[(&str, &[&str])] = &[
 const FORBIDDEN: &[(&str, &[&str])] = &[
     ("router/src/decision.rs", &["tokio", "tracing", "quorate::Supervisor", "std::time::Instant", "std::sync"]),
     ("sidecar/src/protocol/", IMPURE),
-    ("server/src/cli/", &["crate::commands", "crate::daemon", "crate::dev"]),
-    ("server/src/daemon/", &["crate::commands", "crate::dev"]),
-    ("server/src/dev/", &["crate::commands", "crate::daemon"]),
-    ("server/src/model/", &["crate::api", "crate::observer", "actix_web"]),
+    ("server/src/model/", &["actix_web"]),
 ];
 
 /// Statics that concern a process as a whole.
@@ -363,6 +361,7 @@ fn problems(files: &BTreeMap<String, String>) -> Vec<String> {
         tests.iter().any(|test| stem.strip_prefix(test).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
     };
     for (path, source, generated) in sources.iter().filter(|(path, ..)| !is_test(path)) {
+        found.extend(order::problems(path, &files[*path], source).into_iter().map(|what| format!("{path}: {what}")));
         found.extend(source_problems(path, source, *generated).into_iter().map(|what| format!("{path}: {what}")));
     }
     found.into_iter().collect()
