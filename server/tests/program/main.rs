@@ -18,6 +18,7 @@ mod spans;
 mod stored;
 mod story;
 mod surroundings;
+mod tutorial;
 
 use process::{Node, Program, ask, run, until};
 use std::{fs, os::unix::fs::PermissionsExt, os::unix::net::UnixDatagram, time::Duration};

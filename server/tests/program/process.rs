@@ -192,7 +192,9 @@ impl Node {
 /// `quorate dev`, apart from one that a developer may be running.
 pub(crate) struct Cluster {
     child: Child,
-    runtime: TempDir,
+    pub(crate) runtime: TempDir,
+    /// The output of its start.
+    pub(crate) introduction: String,
     /// The sockets of all supervisors, separated by commas.
     socket: String,
     /// The port of the first page.
@@ -239,10 +241,10 @@ impl Cluster {
             if let Some((_, path)) = line.split_once("QUORATE_SERVER=") {
                 socket = Some(path.to_owned());
             }
+            said += &format!("{line}\n");
             if line.contains("Ctrl-C") {
                 break;
             }
-            said += &(line + "\n");
         }
         // Later lines are read, so that the cluster does not wait for it.
         std::thread::spawn(move || lines.for_each(drop));
@@ -251,7 +253,7 @@ impl Cluster {
             child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
             panic!("the cluster did not start: {said}{errors}");
         };
-        Cluster { child, runtime, socket, port: port.unwrap(), restarted: Vec::new() }
+        Cluster { child, runtime, introduction: said, socket, port: port.unwrap(), restarted: Vec::new() }
     }
 
     pub(crate) fn run(&self, arguments: &[&str]) -> (i32, String, String) {
