@@ -3,7 +3,7 @@
 //! The primary keeps `members`, a superset of the database's in-sync set. While all of them confirm, the database is not needed. Otherwise
 //! the database drops the missing ones from the in-sync set first, and the members follow.
 //!
-//! Rules 4, 6 and 7. Invariants: responses leave in the order of their positions; at most one change is with the database; a member leaves
+//! Rules 4, 6 and 7. Invariants: responses leave in the order of their positions; at most one change is awaited; a member leaves
 //! only after the remaining ones have stored that change.
 
 use super::{

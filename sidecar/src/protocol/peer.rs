@@ -1,7 +1,7 @@
 //! What a primary knows about one replica, and what it sends there.
 //!
 //! Rules 2, 9 and 11. Invariants: what a replica has confirmed never goes back; only a certain position in the primary's log confirms
-//! anything; at most [`WINDOW`] entries are sent ahead of it.
+//! anything; at most [`WINDOW`] entries are sent beyond those that it is believed to have applied.
 
 use super::{Dissent, History, Kind, Position, Round, State, Status, WINDOW, doubt::Doubted, io::Step};
 use quorate::rules::{backoff::Backoff, epoch::Generation, time::Timestamp};

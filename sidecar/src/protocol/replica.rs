@@ -243,7 +243,7 @@ impl<B: Clone> Replica<B> {
             }
             (Input::Snapshot(ticket, header), Role::Backup(backup)) => backup.snapshot(ticket, header),
             (Input::Seen(call), Role::Primary(primary)) => primary.seen(now, local, call),
-            (Input::Disconnected(name), Role::Takeover(takeover)) => takeover.disconnected(name),
+            (Input::Disconnected(name), Role::Takeover(takeover)) => takeover.disconnected(now, name),
             (Input::Disconnected(name), Role::Primary(primary)) => {
                 primary.peer(&name).into_iter().for_each(|peer| peer.disconnected())
             }

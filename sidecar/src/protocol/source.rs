@@ -1,7 +1,7 @@
 //! Whose data a repository goes on with after a takeover (rules 13, 14 and 18).
 //!
-//! Invariant: a primary serves only if no in-sync replica that has responded is a better source. The less its own data can be trusted, the more
-//! replicas must have responded.
+//! Invariant: a primary serves only if no in-sync replica that has responded is a better source, unless that one is gone and a write quorum
+//! in doubt remains. The less its own data can be trusted, the more replicas must have responded.
 
 use super::{Dissent, Extent, Position, RequestKind, Standing, State};
 use quorate::rules::{epoch::Epoch, ids::Storage};
@@ -34,6 +34,8 @@ pub(super) struct Facts<'a> {
     pub(super) has_waited: bool,
     /// The same for a primary in doubt, which waits longer.
     pub(super) has_waited_in_doubt: bool,
+    /// Whether the disconnected replicas are no longer expected back soon.
+    pub(super) has_waited_for_disconnected: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -115,10 +117,10 @@ pub(super) fn decide(facts: &Facts<'_>) -> Decision {
     let ranking = Ranking::of(&heard);
     let better = candidates().filter(|(_, account)| ranking.rank(account) > ranking.rank(own));
     let is_connected = |name: &Storage| !facts.disconnected.contains(name);
-    let awaits_disconnected = is_certain || !facts.has_waited_in_doubt;
+    let is_expected = |name: &Storage| is_connected(name) || !facts.has_waited_for_disconnected;
     if let Some((best, _)) = better
-        .filter(|(name, _)| awaits_disconnected || is_connected(name))
-        .max_by_key(|(name, account)| (ranking.trust(account), is_connected(name), account.state))
+        .max_by_key(|(name, account)| (is_expected(name), ranking.trust(account), is_connected(name), account.state))
+        .filter(|(name, _)| is_certain || is_expected(name))
     {
         return Decision::Ask(RequestKind::HandOver(best.clone()));
     }
@@ -187,6 +189,7 @@ mod tests {
             in_sync: in_sync.map(|last| (1..=last).map(name).collect()).as_ref(),
             has_waited: true,
             has_waited_in_doubt: true,
+            has_waited_for_disconnected: true,
         })
     }
 
@@ -243,7 +246,8 @@ mod tests {
         for (what, own, other, expected) in [
             ("a power cut", cut, cut, NewHistory),
             ("beside damaged data", cut, damaged, Ask(InSync)),
-            ("an older disk", older, damaged, Ask(HandOver(name(3)))),
+            ("an older disk", older, cut, Ask(HandOver(name(2)))),
+            ("two older disks", older, older, Ask(HandOver(name(3)))),
         ] {
             let decision = decision_without(&[name(3)].into(), own, vec![other, certain], Some(3), false);
             assert_eq!(decision, expected, "{what}");

@@ -30,6 +30,8 @@ pub(super) struct Takeover {
     asked_as: Option<State>,
     responses: BTreeMap<Storage, Account>,
     disconnected: BTreeSet<Storage>,
+    /// When the last of them was lost that had responded.
+    disconnected_at: Option<Timestamp>,
     in_sync: Option<BTreeSet<Storage>>,
     /// Whether the database says that it has never acknowledged a write.
     is_unwritten: bool,
@@ -50,6 +52,7 @@ impl Takeover {
             asked_as: None,
             responses: BTreeMap::new(),
             disconnected: BTreeSet::new(),
+            disconnected_at: None,
             in_sync: None,
             is_unwritten: false,
             asked_at: Timestamp::default(),
@@ -72,8 +75,11 @@ impl Takeover {
         self.responses.len() + 1 < self.route.copies
     }
 
-    pub(super) fn disconnected(&mut self, replica: Storage) {
-        self.disconnected.insert(replica);
+    pub(super) fn disconnected(&mut self, now: Timestamp, replica: Storage) {
+        let has_responded = self.responses.contains_key(&replica);
+        if self.disconnected.insert(replica) && has_responded {
+            self.disconnected_at = Some(now);
+        }
     }
 
     pub(super) fn reply(&mut self, now: Timestamp, id: u64, reply: Reply) {
@@ -123,6 +129,9 @@ impl Takeover {
             in_sync: self.in_sync.as_ref(),
             has_waited: !may_respond || step.has_reached(self.asked_at.after(PATIENCE_FOR_IN_SYNC)),
             has_waited_in_doubt: local.doubted_at.is_some_and(|since| step.has_reached(since.after(PATIENCE_IN_DOUBT))),
+            has_waited_for_disconnected: self
+                .disconnected_at
+                .is_some_and(|since| step.has_reached(since.after(PATIENCE_IN_DOUBT))),
         });
         let is_new_history = decision == Decision::NewHistory;
         match decision {
