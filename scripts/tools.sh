@@ -16,6 +16,7 @@ is_installed() {
     # Fails if this Go is too old for the module.
     go) go -C nodes/go list -m ;;
     node) command -v npm && node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' ;;
+    procps) type -P kill ;;
     java) command -v javac && command -v mvn ;;
     *) command -v "$1" ;;
   esac >/dev/null 2>&1
@@ -53,7 +54,7 @@ install_tool() {
     java) from_debian default-jdk-headless maven ;;
     ip) from_debian iproute2 ;;
     nft) from_debian nftables ;;
-    promtool) unpack promtool prometheus ;;
+    promtool) unpack promtool prometheus || unpack promtool promtool ;;
     go) from_conda go 'go-nocgo>=1.26' ;;
     node) from_conda node 'nodejs>=20' ;;
     *) from_debian "$1" ;;
