@@ -34,7 +34,7 @@ pub struct RouterOptions {
     pub path_key: String,
     /// The field of a call's first message that has the path, for calls without the metadata key.
     pub field: Option<FieldPath>,
-    /// Whether the first write creates an unknown repository. One that the service refuses leaves none behind.
+    /// Whether the first write creates an unknown repository. With node libraries, one that the service refuses leaves none behind.
     pub create: bool,
     /// Methods that only read, as `/package.Service/Method` with `*` for any text.
     pub reads: Vec<String>,
