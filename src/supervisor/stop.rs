@@ -26,6 +26,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         tokio::join!(self.inner.gate.close(limit), self.inner.replications.stop(limit));
         let _ = timeout(self.inner.request_timeout, self.inner.leave.send(Leave)).await;
         let _ = timeout(self.inner.request_timeout, self.inner.guardian.send(StopAll)).await;
+        self.inner.sidecars.retain(|_| false);
         self.inner.stopped.send_replace(true);
     }
 

@@ -27,15 +27,22 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Supervisor { inner, storages: Arc::new(storages), random: Arc::new(random) }
     }
 
-    /// Hands an actor one of the supervisor's operations. It fails once the supervisor is dropped or superseded.
+    /// Hands an actor one of the supervisor's operations. It ends with the supervisor, whose name and lease another process may have then.
     pub(super) fn operation<I: 'static, O>(
         &self,
         run: impl AsyncFn(Self, I) -> Result<O, Error> + Copy + Send + Sync + 'static,
     ) -> Operation<I, O> {
         let weak = self.downgrade();
         operation(move |input| {
-            let supervisor = weak.upgrade().and_then(|supervisor| supervisor.ended().map_or(Ok(supervisor), Err));
-            async move { run(supervisor?, input).await }
+            let supervisor = weak.upgrade();
+            async move {
+                let supervisor = supervisor?;
+                tokio::select! {
+                    biased;
+                    end = supervisor.until_ended() => Err(end),
+                    result = run(supervisor, input) => result,
+                }
+            }
         })
     }
 

@@ -167,7 +167,7 @@ fn result(outcome: Outcome<WriteResult>) -> Result<Acknowledged, Error> {
 /// The error of a write whose transaction has panicked or was cancelled, or for which the store has returned nothing.
 pub(super) fn no_outcome() -> Error {
     let what = "the transaction has ended without an outcome for this write";
-    StoreError::with_source(StoreOp::WritesAcknowledge, StoreErrorKind::Other, what).into()
+    StoreError::with_source(StoreOp::WritesAcknowledge, StoreErrorKind::ConnectionLost, what).into()
 }
 
 /// The error of a whole transaction, for each of its writes.

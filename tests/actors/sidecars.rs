@@ -193,7 +193,9 @@ async fn a_control_stream_is_opened_again_after_a_panic_in_a_request() {
     let one = Supervisor::assemble(world.config("s1"), ports).await.unwrap();
     wait::until("the request is carried out", LIMIT, || sidecar.was_served()).await;
     assert!(link.0.load(Ordering::Relaxed));
-    assert_eq!(one.restarts().await["control stream v/g1"], 1);
+    assert_eq!(one.restarts().await["control stream v/g1"], 0, "without the guardian's backoff");
+    one.stop().await;
+    assert!(!one.has_sidecars(&vs()));
 }
 
 #[actix::test]

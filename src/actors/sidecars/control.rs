@@ -28,7 +28,7 @@ use futures_util::{
     StreamExt as _,
     stream::{self, AbortHandle},
 };
-use std::{panic::resume_unwind, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
@@ -153,6 +153,10 @@ impl<C: Clone + Send + Sync + 'static> ControlStream<C> {
         Self { config, node, open: None, reconnect: RECONNECT, timer: Timer::default() }
     }
 
+    pub(crate) fn name(node: &NodeId) -> String {
+        format!("control stream {node}")
+    }
+
     /// Does nothing without a stream. An error closes it.
     fn with_stream(
         &mut self,
@@ -161,9 +165,10 @@ impl<C: Clone + Send + Sync + 'static> ControlStream<C> {
     ) {
         let Some(mut stream) = self.open.take() else { return };
         while let Some(ended) = stream.tasks.try_join_next() {
-            // The guardian counts it.
-            if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
-                resume_unwind(panic);
+            // Not left to the guardian: the sidecar repeats the request, and a growing backoff would cut all its repositories off.
+            if ended.is_err_and(|error| error.is_panic()) {
+                self.config.meter.actor_restarted(&Self::name(self.node.node()));
+                return self.reconnect_later("this supervisor has panicked during its request", ctx);
             }
         }
         match work(self, &mut stream) {

@@ -99,7 +99,7 @@ impl Sidecars {
     }
 
     /// Returns the actors of the sidecars that it removes.
-    pub(super) fn retain(&self, stays: impl Fn(&NodeId) -> bool) -> Vec<ChildKey> {
+    pub(crate) fn retain(&self, stays: impl Fn(&NodeId) -> bool) -> Vec<ChildKey> {
         let mut all = self.all();
         let removed = all.values_mut().flat_map(|sidecars| sidecars.extract_if(.., |node, _| !stays(node)));
         removed.map(|(_, sidecar)| sidecar.actor).collect()

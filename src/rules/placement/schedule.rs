@@ -49,6 +49,7 @@ impl Outlook {
 #[derive(Default)]
 pub(crate) struct Advanced {
     pub(crate) has_progress: bool,
+    pub(crate) has_failed: bool,
     /// The ids of the moves that have given way to a long write.
     pub(crate) yielded: Vec<i64>,
 }
@@ -188,8 +189,11 @@ impl Schedule {
                 self.plan_at = now.after(self.replan.pause().max(now.since(self.plan_began)));
                 self.end_round(POLL.next())
             }
-            Input::Advanced(Advanced { has_progress, yielded }) => {
+            Input::Advanced(Advanced { has_progress, has_failed, yielded }) => {
                 self.yielded.extend(yielded.into_iter().map(|id| (id, now)));
+                if has_failed {
+                    return self.handle(now, Input::Failed);
+                }
                 if has_progress {
                     self.poll.reset();
                     self.replan.reset();

@@ -79,7 +79,7 @@ fn moves_start_only_under_the_lease_and_within_the_limit() {
 fn a_move_that_has_given_way_to_a_long_write_rests_for_half_a_minute() {
     let mut schedule = Schedule::new();
     round(&mut schedule, at(0), true);
-    schedule.handle(at(0), Input::Advanced(Advanced { has_progress: false, yielded: vec![1] }));
+    schedule.handle(at(0), Input::Advanced(Advanced { has_progress: false, has_failed: true, yielded: vec![1] }));
     assert_eq!(advanced_ids(round(&mut schedule, at(29_000), true)), [2, 3]);
     schedule.handle(at(29_000), Input::Advanced(Advanced::default()));
     assert_eq!(advanced_ids(round(&mut schedule, at(30_000), true)), [1, 2]);

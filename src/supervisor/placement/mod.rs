@@ -70,7 +70,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             placement: Arc::clone(&self.inner.placement),
             survey: self.operation(async |this, ()| this.survey().await),
             plan: self.operation(async |this, order| this.replan(order).await),
-            advance: self.operation(async |this, steps| this.advance_moves(steps).await),
+            advance: self.operation(async |this, steps| Ok(this.advance_moves(steps).await)),
         };
         let delete = self.operation(async |this, deletion| {
             Ok(this.delete(&deletion).await.err().map(|error| Causes(error.as_ref()).to_string()))

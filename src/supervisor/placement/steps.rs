@@ -77,7 +77,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// A step that fails is left to the next round.
-    pub(super) async fn advance_moves(&self, steps: Vec<(StoredMove, Step)>) -> Result<Advanced, Error> {
+    pub(super) async fn advance_moves(&self, steps: Vec<(StoredMove, Step)>) -> Advanced {
         let mut advanced = Advanced::default();
         let mut changes = Vec::new();
         let prepare = async |(stored, step)| (self.reclaim_and_prepare(&stored, &step).await, stored, step);
@@ -91,15 +91,25 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             }
         }
 
+        match self.store_steps(&changes).await.inspect_err(telemetry::placement_failed) {
+            Ok(has_progress) => advanced.has_progress |= has_progress,
+            Err(_) => advanced.has_failed = true,
+        }
+        advanced
+    }
+
+    /// Returns whether the store has allowed any.
+    async fn store_steps(&self, changes: &[MoveStep]) -> Result<bool, Error> {
         let store = self.placement_store()?;
+        let mut has_progress = false;
         for batch in changes.chunks(STEPS_MAX) {
             self.ensure_database_current()?;
-            advanced.has_progress |= self.change(|| store.moves_advance(batch)).await? > 0;
+            has_progress |= self.change(|| store.moves_advance(batch)).await? > 0;
             if batch.iter().any(|step| matches!(step.change, MoveChange::Start { .. })) {
                 self.inner.replications.claim_now();
             }
         }
-        Ok(advanced)
+        Ok(has_progress)
     }
 
     /// A start first ends the deletion on its target, which can take a new epoch.

@@ -102,7 +102,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         });
         let control_stream = move |node: NodeHandle<C>| {
             let config = Arc::clone(&config);
-            let name = format!("control stream {}", node.node());
+            let name = ControlStream::<C>::name(node.node());
             ChildSpec::new(name, move || ControlStream::new(Arc::clone(&config), node.clone()), |_| {})
         };
         let watcher = SidecarWatcher {
