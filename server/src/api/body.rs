@@ -36,6 +36,7 @@ mod tests {
         web::Bytes,
     };
     use futures_util::stream::{self, Stream};
+    use std::pin::Pin;
     use tokio::time::Instant;
 
     #[tokio::test(start_paused = true)]
