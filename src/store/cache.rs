@@ -182,7 +182,7 @@ pub(super) fn decode_praefect_notification(payload: &str) -> Vec<Change> {
 }
 
 /// Poll result: `{"position", "reset", "changes": [{"kind","key","id"}]}`, at most [`CHANGES_MAX`] + 1 changes.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(feature = "postgres")]
 #[derive(Deserialize)]
 pub(super) struct PolledDoc {
     position: String,
@@ -190,12 +190,11 @@ pub(super) struct PolledDoc {
     changes: Vec<Line>,
 }
 
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(feature = "postgres")]
 #[derive(Deserialize)]
 struct Line {
     kind: String,
     key: String,
-    #[cfg(feature = "postgres")]
     id: Option<i64>,
 }
 
@@ -236,14 +235,19 @@ impl PolledDoc {
     }
 }
 
+/// Decodes the kinds and keys of a poll. After a gap, or with too many rows, everything may have changed.
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
+pub(super) fn decode_changes(has_gap: bool, rows: impl ExactSizeIterator<Item = (String, String)>) -> Vec<Change> {
+    if has_gap || rows.len() > CHANGES_MAX {
+        return [ChangeKind::Votes, ChangeKind::Primaries, ChangeKind::Replicas].map(Change::everything).into();
+    }
+    rows.flat_map(|(kind, key)| decode_notification(&kind, &key)).collect()
+}
+
+#[cfg(feature = "postgres")]
 impl From<PolledDoc> for Polled {
     fn from(doc: PolledDoc) -> Polled {
-        let changes = if doc.reset || doc.changes.len() > CHANGES_MAX {
-            [ChangeKind::Votes, ChangeKind::Primaries, ChangeKind::Replicas].map(Change::everything).into()
-        } else {
-            doc.changes.iter().flat_map(|line| decode_notification(&line.kind, &line.key)).collect()
-        };
+        let changes = decode_changes(doc.reset, doc.changes.into_iter().map(|line| (line.kind, line.key)));
         Polled { position: FeedPosition(doc.position), changes }
     }
 }

@@ -20,7 +20,7 @@
 
 use super::{
     Acknowledged, AppliedWrite, Current, Expected, Heartbeat, Outcome, Refused, Registered, Registration,
-    ShardExpected, ShardProposal, StoredSettings, WriteResult, election::raw_epoch,
+    ShardExpected, ShardProposal, StoredSettings, WriteResult,
 };
 use crate::rules::{
     election::{Fence, PLANNED},
@@ -29,11 +29,10 @@ use crate::rules::{
     ids::{Incarnation, RelativePath, Storage, VirtualStorage, Voter},
     time::{DatabaseTime, micros},
 };
-use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A repository with its replicas, deletion marks and assignments.
-#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Repository {
     pub(super) virtual_storage: VirtualStorage,
     pub(super) relative_path: RelativePath,
@@ -41,7 +40,6 @@ pub(super) struct Repository {
     /// `None`: written by an old Praefect; no replica is up to date.
     pub(super) generation: Option<Generation>,
     pub(super) primary: Option<Storage>,
-    #[serde(deserialize_with = "raw_epoch::optional")]
     pub(super) epoch: Option<Epoch>,
     pub(super) facts_version: FactsVersion,
     pub(super) replicas: BTreeMap<Storage, Generation>,
@@ -318,7 +316,6 @@ impl Expected {
 }
 
 /// What the database says about the right to commit a decision, read in the transaction that commits it.
-#[derive(Deserialize)]
 pub(super) struct CommitContext {
     pub(super) at: DatabaseTime,
     pub(super) era: Era,
@@ -365,7 +362,6 @@ pub(super) fn is_first_of_minute(last: DatabaseTime, now: DatabaseTime) -> bool 
 }
 
 /// The row of a supervisor's name, as registrations and heartbeats see it. A recused supervisor is live, too.
-#[derive(Deserialize)]
 pub(super) struct NameHolder {
     pub(super) incarnation: Incarnation,
     /// Whether its heartbeat is younger than `voter_ttl`.
@@ -385,17 +381,6 @@ pub(super) enum Takeover {
     Live,
     /// An earlier registration of the same process.
     Own,
-}
-
-impl Takeover {
-    #[cfg(feature = "sqlite")]
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Takeover::Free => "free",
-            Takeover::Live => "live",
-            Takeover::Own => "own",
-        }
-    }
 }
 
 impl NameHolder {

@@ -26,6 +26,8 @@ mod failover;
 mod health;
 mod inspection;
 mod listing;
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+mod models;
 mod operations;
 #[cfg(feature = "postgres")]
 mod outcome;
@@ -33,7 +35,7 @@ mod outcome;
 pub mod placement;
 mod replication;
 mod repositories;
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
+#[cfg(feature = "postgres")]
 mod rows;
 
 pub mod memory;

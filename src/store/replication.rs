@@ -216,28 +216,6 @@ pub(super) fn shortened(why: &str) -> String {
     why.chars().filter(|letter| *letter != '\0').take(1_000).collect()
 }
 
-/// Decodes `[[virtual storage, storage, count]]`. Skips invalid names, since no node can have them.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
-pub(super) fn decode_counts(op: super::StoreOp, json: &str) -> Result<BTreeMap<NodeId, u64>, super::StoreError> {
-    let rows: Vec<(String, String, u64)> = super::rows::decode(op, json)?;
-    let counted = rows.into_iter().filter_map(|(virtual_storage, storage, count)| {
-        Some((NodeId::new(virtual_storage.parse().ok()?, storage.parse().ok()?), count))
-    });
-    Ok(counted.collect())
-}
-
-/// Decodes `[[repository, path, virtual storage, storage, attempts, age in milliseconds, error]]`. Skips invalid names.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
-pub(super) fn decode_unfinished(op: super::StoreOp, json: &str) -> Result<Vec<UnfinishedCopy>, super::StoreError> {
-    type Row = (RepositoryId, String, String, String, u32, i64, Option<String>);
-    let copy = |(repository, path, virtual_storage, storage, attempts, age, error): Row| {
-        let target = NodeId::new(virtual_storage.parse().ok()?, storage.parse().ok()?);
-        let age = Duration::from_millis(u64::try_from(age).unwrap_or(0));
-        Some(UnfinishedCopy { repository, relative_path: path.parse().ok()?, target, attempts, age, error })
-    };
-    Ok(super::rows::decode::<Vec<Row>>(op, json)?.into_iter().filter_map(copy).collect())
-}
-
 impl ReplicationResult {
     /// Whether a transfer has run to its end.
     pub(super) fn is_attempt(&self) -> bool {

@@ -1,17 +1,13 @@
-//! Decodes the JSON documents that both SQL stores read.
+//! Decodes the JSON documents of PostgreSQL, in which one round trip returns rows of several tables.
 //!
-//! Every read returns one document, built by the statement that took the snapshot and with the same shape in both
-//! databases. So there is one decoder, and invalid values are rejected in one place with the name of the column. Times
-//! are microseconds; ages are `now - stamp`.
-
-#![cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "SQLite decides its outcomes between statements"))]
+//! Times are microseconds; ages are `now - stamp`. To save space a row may be an array, in the order of its struct's fields.
 
 use super::{
-    ElectionSnapshot, FailoverOutcome, FailoverSnapshot, HealthSnapshot, PrimaryChange, ShardSnapshot, StoreError,
-    StoreErrorKind, StoreOp, StoredSettings, election::raw_epoch,
+    FailoverOutcome, FailoverSnapshot, HealthSnapshot, RepositoryPage, ShardSnapshot, StoreError, StoreErrorKind,
+    StoreOp, StoredSettings, election::raw_epoch, models::ListedRow,
 };
 use crate::rules::{
-    election::{ElectionFacts, Lags, RecordedShard, ReplicaFacts, ShardFacts, StorageAttributes, penalty::Penalty},
+    election::{Lags, RecordedShard, ShardFacts, StorageAttributes, penalty::Penalty},
     epoch::{Epoch, Era, FactsVersion, Generation},
     failover::{FailoverFacts, FailoverRepository},
     health::consensus::{HealthFacts, MemberRow, Opinion, SupervisorRow, VoteRow},
@@ -78,7 +74,6 @@ impl MemberDoc {
 }
 
 /// Decodes members and skips invalid names.
-#[cfg(feature = "postgres")]
 pub(super) fn members(op: StoreOp, json: &str) -> Result<Vec<MemberRow>, StoreError> {
     Ok(decode::<Vec<MemberDoc>>(op, json)?.into_iter().filter_map(MemberDoc::row).collect())
 }
@@ -112,8 +107,7 @@ pub(super) struct HealthDoc {
     votes: Vec<VoteDoc>,
     supervisors: SupervisorDocs,
     penalties: Vec<PenaltyDoc>,
-    /// Whether old versions of supervisors' rows fill so many pages that a plain read is slow; only PostgreSQL's can.
-    #[serde(default)]
+    /// Whether old versions of supervisors' rows fill so many pages that a plain read is slow.
     pub(super) crowded: bool,
 }
 
@@ -137,62 +131,11 @@ impl HealthDoc {
     /// Completes the snapshot with the votes from `known` that have an unchanged mark.
     pub(super) fn after(self, known: Option<&HealthSnapshot>) -> HealthSnapshot {
         let HealthDoc { at, settings, marks, .. } = self;
-        let mut votes: Vec<VoteRow> = self.votes.into_iter().filter_map(VoteDoc::row).collect();
-        if let Some(known) = known {
-            let same = |vote: &&VoteRow| {
-                let name = vote.supervisor.as_str();
-                marks.get(name).is_some_and(|mark| known.marks.get(name) == Some(mark))
-            };
-            let passed = at.0.saturating_sub(known.at.0);
-            votes.extend(known.facts.votes.iter().filter(same).map(|vote| vote.aged(passed)));
-        }
+        let votes = self.votes.into_iter().filter_map(VoteDoc::row).collect();
         let (supervisors, ignored) = self.supervisors.rows();
         let penalties = self.penalties.into_iter().filter_map(PenaltyDoc::entry).collect();
         HealthSnapshot { at, settings, facts: HealthFacts { votes, supervisors }, penalties, ignored, marks }
-    }
-}
-
-/// Facts about one repository. `epoch` is the stored integer.
-#[derive(Deserialize)]
-pub(super) struct ElectionDoc {
-    at: DatabaseTime,
-    settings: StoredSettings,
-    era: Era,
-    repository: RepositoryId,
-    virtual_storage: VirtualStorage,
-    relative_path: RelativePath,
-    generation: Option<Generation>,
-    primary: Option<Storage>,
-    #[serde(deserialize_with = "raw_epoch::optional")]
-    epoch: Option<Epoch>,
-    facts_version: FactsVersion,
-    replicas: Vec<ReplicaFacts>,
-    assignments: Vec<Storage>,
-    votes: Vec<VoteDoc>,
-    supervisors: SupervisorDocs,
-    members: Vec<MemberDoc>,
-}
-
-impl From<ElectionDoc> for ElectionSnapshot {
-    fn from(doc: ElectionDoc) -> ElectionSnapshot {
-        let facts = ElectionFacts {
-            cluster: doc.settings.cluster.clone(),
-            repository: doc.repository,
-            virtual_storage: doc.virtual_storage,
-            relative_path: doc.relative_path,
-            generation: doc.generation,
-            primary: doc.primary,
-            epoch: doc.epoch,
-            era: doc.era,
-            facts_version: doc.facts_version,
-            at: doc.at,
-            replicas: doc.replicas,
-            assignments: doc.assignments,
-            votes: doc.votes.into_iter().filter_map(VoteDoc::row).collect(),
-            supervisors: doc.supervisors.rows().0,
-            members: doc.members.into_iter().filter_map(MemberDoc::row).collect(),
-        };
-        ElectionSnapshot { facts, settings: doc.settings }
+            .completed_from(known)
     }
 }
 
@@ -276,9 +219,8 @@ impl From<ShardDoc> for ShardSnapshot {
     }
 }
 
-/// Facts about the repositories that one node leads. To save space each repository is a list: id, path, generation,
-/// epoch, facts version, replicas with their generations, storages marked for deletion, assigned storages. Empty lists
-/// may be NULL. An invalid repository does not affect the others.
+/// Facts about the repositories that one node leads. Empty lists may be NULL.
+/// An invalid repository does not affect the others.
 #[derive(Deserialize)]
 pub(super) struct FailoverDoc {
     at: DatabaseTime,
@@ -310,20 +252,22 @@ impl<'de> Deserialize<'de> for Led {
 }
 
 #[derive(Deserialize)]
-struct LedDoc(
-    RepositoryId,
-    RelativePath,
-    Option<Generation>,
-    #[serde(deserialize_with = "raw_epoch::optional")] Option<Epoch>,
-    FactsVersion,
-    Option<Vec<(Storage, Generation)>>,
-    Option<Vec<Storage>>,
-    Option<Vec<Storage>>,
-);
+struct LedDoc {
+    repository: RepositoryId,
+    relative_path: RelativePath,
+    generation: Option<Generation>,
+    #[serde(deserialize_with = "raw_epoch::optional")]
+    epoch: Option<Epoch>,
+    facts_version: FactsVersion,
+    replicas: Option<Vec<(Storage, Generation)>>,
+    marked: Option<Vec<Storage>>,
+    assignments: Option<Vec<Storage>>,
+}
 
 impl LedDoc {
     fn row(self) -> FailoverRepository {
-        let LedDoc(repository, relative_path, generation, epoch, facts_version, replicas, marked, assignments) = self;
+        let LedDoc { repository, relative_path, generation, epoch, facts_version, replicas, marked, assignments } =
+            self;
         let (mut replicas, mut assignments) = (replicas.unwrap_or_default(), assignments.unwrap_or_default());
         replicas.sort_unstable();
         assignments.sort_unstable();
@@ -378,13 +322,17 @@ pub(super) enum FailoverOutcomeDoc {
 
 /// A repository and its new epoch.
 #[derive(Deserialize)]
-pub(super) struct WonDoc(RepositoryId, #[serde(with = "raw_epoch")] Epoch);
+pub(super) struct WonDoc {
+    repository: RepositoryId,
+    #[serde(with = "raw_epoch")]
+    epoch: Epoch,
+}
 
 impl From<FailoverOutcomeDoc> for FailoverOutcome {
     fn from(doc: FailoverOutcomeDoc) -> FailoverOutcome {
         match doc {
             FailoverOutcomeDoc::Done { won } => {
-                FailoverOutcome::Done(won.into_iter().map(|WonDoc(id, epoch)| (id, epoch)).collect())
+                FailoverOutcome::Done(won.into_iter().map(|WonDoc { repository, epoch }| (repository, epoch)).collect())
             }
             FailoverOutcomeDoc::Busy => FailoverOutcome::Busy,
             FailoverOutcomeDoc::EraChanged => FailoverOutcome::EraChanged,
@@ -392,36 +340,14 @@ impl From<FailoverOutcomeDoc> for FailoverOutcome {
     }
 }
 
-/// Encodes the changes of a batch for both databases.
-pub(super) fn failover_changes(op: StoreOp, batch: &super::FailoverBatch) -> Result<String, StoreError> {
-    let row = |one: &crate::rules::failover::FailoverChange| {
-        serde_json::json!({
-            "id": one.repository,
-            "epoch": one.epoch.map(Epoch::to_i64),
-            "facts": one.facts_version,
-            "elected": one.to,
-        })
-    };
-    let rows: Vec<serde_json::Value> = batch.repositories.iter().map(row).collect();
-    serde_json::to_string(&rows).map_err(|error| StoreError::with_source(op, StoreErrorKind::Other, error))
-}
-
-/// `[{"epoch","previous","current","age","why","supervisor","evidence"}]`, newest first.
 #[derive(Deserialize)]
-pub(super) struct ChangeDoc {
-    #[serde(with = "raw_epoch")]
-    epoch: Epoch,
-    previous: Option<Storage>,
-    current: Option<Storage>,
-    age: Age,
-    why: Option<String>,
-    supervisor: Option<SupervisorName>,
-    evidence: Option<String>,
+pub(super) struct PageDoc {
+    next: Option<RepositoryId>,
+    repositories: Vec<ListedRow>,
 }
 
-impl From<ChangeDoc> for PrimaryChange {
-    fn from(doc: ChangeDoc) -> PrimaryChange {
-        let ChangeDoc { epoch, previous, current, age, why, supervisor, evidence } = doc;
-        PrimaryChange { epoch, previous, current, age, why, supervisor, evidence }
+impl From<PageDoc> for RepositoryPage {
+    fn from(PageDoc { next, repositories }: PageDoc) -> Self {
+        Self { repositories: repositories.into_iter().filter_map(ListedRow::read).collect(), next }
     }
 }

@@ -1,7 +1,9 @@
-//! A prepared statement with its parameters, as both SQL stores send it.
+//! Handwritten SQL with its parameters, for what the query DSL cannot express.
 //!
 //! Replaces `diesel::sql_query`, which is never cached; that doubles the cost of a lookup. This one is cached by its
-//! text. Placeholders are `$1` on PostgreSQL and `?1` on SQLite.
+//! text. Placeholders are `$1` on PostgreSQL, and `?1` or `:name` on SQLite.
+
+#![cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "SQLite binds only texts and numbers"))]
 
 use crate::rules::{
     election::Target,
@@ -17,7 +19,7 @@ use diesel::{
 };
 
 #[derive(Debug, Clone)]
-pub(super) enum Bind {
+enum Bind {
     Text(String),
     OptionalText(Option<String>),
     BigInt(i64),
@@ -47,11 +49,6 @@ impl Statement {
         }
     }
 
-    /// Splits into text and parameters, for a driver other than diesel.
-    #[cfg(feature = "postgres")]
-    pub(super) fn parts(&self) -> (&'static str, &[Bind]) {
-        (self.sql, &self.binds)
-    }
     /// Adds a node's virtual storage and storage.
     pub(super) fn node(self, node: &NodeId) -> Self {
         self.text(node.virtual_storage.as_str()).text(node.storage.as_str())

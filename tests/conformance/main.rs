@@ -8,6 +8,7 @@ mod inventories;
 mod optional;
 mod placement;
 mod postgres;
+mod schema;
 mod sqlite;
 mod stored;
 #[cfg(feature = "grpc")]

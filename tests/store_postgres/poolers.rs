@@ -102,6 +102,9 @@ async fn a_pooler_without_prepared_statements_works() {
             assert!(store.election_facts(&target).await.unwrap().is_some());
             assert!(matches!(store.replica_mark(id, &g2).await.unwrap(), Outcome::Done(())));
             store.health_facts().await.unwrap();
+            // A query and an upsert of the DSL.
+            assert_eq!(store.primary_history(id, 9).await.unwrap().len(), 1);
+            assert!(store.placement_store().unwrap().mover_lease(&fixture.voter.name).await.unwrap());
             store.repositories_count(&BTreeSet::from([node("g1")])).await.unwrap();
         });
         futures_util::future::join_all(all).await;
@@ -133,4 +136,21 @@ async fn migrations_through_a_pooler_work_or_name_the_setting() {
     futures_util::future::join_all(all).await;
     // After the migrations no session is needed.
     connect(&pooler.url).await.settings_seed(&patient()).await.unwrap();
+}
+
+/// Why the store has a connection of its own. If this fails with a later diesel-async, consider using theirs.
+#[tokio::test]
+async fn the_connection_of_diesel_async_needs_a_session() {
+    use diesel_async::{AsyncConnection, AsyncPgConnection, RunQueryDsl};
+    let fixture = Fixture::new().await;
+    let url =
+        format!("{}{}options=-cTimeZone%3DAsia/Tokyo", fixture.url, if fixture.url.contains('?') { '&' } else { '?' });
+    let mut connection = AsyncPgConnection::establish(&url).await.unwrap();
+    connection.set_prepared_statement_cache_size(diesel::connection::CacheSize::Disabled);
+    let state =
+        "current_setting('TimeZone'), EXISTS (SELECT FROM pg_prepared_statements WHERE statement = current_query())";
+    let state = diesel::select(diesel::dsl::sql::<(diesel::sql_types::Text, diesel::sql_types::Bool)>(state));
+    let (zone, is_named): (String, bool) = state.get_result(&mut connection).await.unwrap();
+    assert_eq!(zone, "UTC", "it changes the session");
+    assert!(is_named, "it prepares by name, even without its cache");
 }

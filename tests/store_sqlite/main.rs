@@ -8,6 +8,7 @@ mod eras;
 mod feed;
 mod listing;
 mod opening;
+mod plans;
 mod processes;
 mod replication;
 #[cfg(feature = "grpc")]

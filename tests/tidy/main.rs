@@ -158,7 +158,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("toml", &["config"]),
     ("humantime", &["config", "support::tls"]),
     ("url", &["config", "transport", "store::postgres"]),
-    ("diesel", &["store::postgres", "store::sqlite", "store::statement", "store::election::incumbent"]),
+    ("diesel", &["store::postgres", "store::sqlite", "store::statement", "store::models"]),
     ("diesel_async", &["store::postgres"]),
     ("diesel_migrations", &["store::postgres", "store::sqlite"]),
     ("deadpool", &["store::postgres"]),

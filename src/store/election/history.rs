@@ -142,42 +142,6 @@ pub(in crate::store) fn is_expired(since: DatabaseTime, now: DatabaseTime) -> bo
     now.0.saturating_sub(since.0) > micros(POSITION_TTL)
 }
 
-/// A row of the history as both SQL stores return it:
-/// `[repository, virtual_storage, relative_path, previous, current, epoch, age]`.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
-#[derive(Deserialize)]
-pub(in crate::store) struct ChangedRow(
-    RepositoryId,
-    Option<String>,
-    Option<String>,
-    Option<String>,
-    Option<String>,
-    i64,
-    Age,
-);
-
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
-impl ChangedRow {
-    pub(in crate::store) fn epoch(&self) -> i64 {
-        self.5
-    }
-
-    /// Names that a foreign writer recorded and no node can have count as none. `None` for an invalid epoch: one bad
-    /// row must not hide all later ones.
-    pub(in crate::store) fn read(self) -> Option<PrimaryChanged> {
-        let Self(repository, virtual_storage, path, previous, current, epoch, age) = self;
-        let storage = |name: Option<String>| name.and_then(|name| Storage::new(name).ok());
-        Some(PrimaryChanged {
-            repository,
-            path: virtual_storage.zip(path).and_then(|(of, path)| Some((of.parse().ok()?, path.parse().ok()?))),
-            previous: storage(previous),
-            current: storage(current),
-            epoch: Epoch::from_i64(epoch).ok()?,
-            age,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

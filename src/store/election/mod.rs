@@ -1,8 +1,6 @@
 //! Port for elections of one primary per repository.
 
 pub(super) mod history;
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
-pub(super) mod incumbent;
 pub(super) mod shard;
 
 use super::{Answer, FailoverPause, StoredSettings, operations::is_before};
@@ -137,6 +135,7 @@ pub(crate) mod raw_epoch {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Epoch, D::Error> {
         Epoch::from_i64(i64::deserialize(deserializer)?).map_err(D::Error::custom)
     }
+    #[cfg(any(feature = "postgres", feature = "sqlite"))]
     pub(crate) fn optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Epoch>, D::Error> {
         let raw: Option<i64> = Option::deserialize(deserializer)?;
         raw.map(|raw| Epoch::from_i64(raw).map_err(D::Error::custom)).transpose()

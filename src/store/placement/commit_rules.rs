@@ -21,7 +21,7 @@ pub(in crate::store) const DATA_KEPT: &str = "the data is kept";
 pub(in crate::store) const TOO_FEW: &str = "too few other replicas are up to date";
 
 /// The part of a move's row that steps change.
-#[derive(Clone, serde::Deserialize)]
+#[derive(Clone)]
 pub(in crate::store) struct MoveRow {
     pub(in crate::store) planned: Move,
     pub(in crate::store) stage: Stage,

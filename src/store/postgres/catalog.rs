@@ -3,18 +3,22 @@
 //! A position is a snapshot, as in the history of primaries: what it did not see is new. Ids and epochs above the highest
 //! ones that it saw are new, too, because a server may issue transaction ids again after a crash.
 
-use super::{PostgresStore, json, notifications::write_call};
+use super::{PostgresStore, json, missing, notifications::write_call};
 use crate::rules::{
-    ids::{RepositoryId, VirtualStorage},
-    inspection::RepositoryGroup,
+    epoch::Epoch,
+    ids::{RepositoryId, Storage, VirtualStorage},
+    inspection::{RepositoryGroup, RepositoryState},
 };
 use crate::store::{
     AddedRepository, ChangedRepositories, FeedPosition, ListedRepository, NewRepository, Outcome, RepositoryPage,
-    RepositorySearch, StoreError, StoreOp,
-    catalog::{AddedDoc, ChangedDoc, GroupRow, pattern},
-    listing::PageDoc,
-    rows,
+    RepositorySearch, StoreError, StoreErrorKind, StoreOp,
+    catalog::pattern,
+    rows::{self, PageDoc},
     statement::Statement,
+};
+use diesel::{
+    QueryableByName,
+    sql_types::{Array, BigInt, Nullable, Text},
 };
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -48,9 +52,8 @@ WITH known AS MATERIALIZED (
             'epoch', greatest(known.epoch, (SELECT max(epoch) FROM primary_changes), 0)) AS position
     FROM now, known
 )
-SELECT json_build_array(position::text, json_build_object('everything', everything, 'ids', CASE WHEN everything THEN '[]' ELSE (
-    SELECT coalesce(json_agg(DISTINCT id), '[]') FROM (
-        SELECT unnest(ids) AS id FROM changed UNION ALL SELECT repository_id FROM moved) AS each_one) END))::text AS document
+SELECT position::text,
+    CASE WHEN NOT everything THEN ARRAY(SELECT unnest(ids) FROM changed UNION SELECT repository_id FROM moved) END AS ids
 FROM answer";
 
 /// Groups the repositories whose `repository_id` meets a condition. `$replicas` narrows the replicas that are read. Each assignment has
@@ -135,6 +138,69 @@ const AMONG: &str = listed!(
         OFFSET 0) AS found ORDER BY relative_path LIMIT $3"
 );
 
+/// Separates storages. No name contains it.
+const SEPARATOR: char = '\u{1f}';
+
+/// Storages, joined by [`SEPARATOR`].
+type Names = Option<String>;
+
+#[derive(Deserialize)]
+struct GroupRow {
+    virtual_storage: String,
+    primary: Option<String>,
+    up_to_date: Names,
+    others: Names,
+    marked: Names,
+    assigned: Names,
+    repositories: Vec<RepositoryId>,
+}
+
+impl GroupRow {
+    fn read(self) -> Option<RepositoryGroup> {
+        let GroupRow { virtual_storage, primary, up_to_date, others, marked, assigned, repositories } = self;
+        let storages = |names: Names| -> BTreeSet<Storage> {
+            names.iter().flat_map(|names| names.split(SEPARATOR)).flat_map(str::parse).collect()
+        };
+        let primary = primary.and_then(|name| name.parse().ok());
+        let state =
+            RepositoryState::new(virtual_storage.parse().ok()?, primary, storages(up_to_date), storages(others));
+        Some(RepositoryGroup::new(state.with_assignments(storages(assigned), storages(marked)), repositories))
+    }
+}
+
+#[derive(Deserialize)]
+struct AddedDoc {
+    repository: Option<RepositoryId>,
+    is_new: Option<bool>,
+    epoch: Option<i64>,
+    replicas: Option<BTreeSet<Storage>>,
+}
+
+impl AddedDoc {
+    fn read(self, op: StoreOp) -> Result<AddedRepository, StoreError> {
+        let AddedDoc { repository, is_new, epoch, replicas } = self;
+        let taken = || {
+            let what = "another program has taken the next id of the sequence: repeat the call";
+            StoreError::with_source(op, StoreErrorKind::Other, what)
+        };
+        let repository = repository.ok_or_else(taken)?;
+        Ok(if is_new == Some(true) {
+            AddedRepository::Created { repository, epoch: epoch.and_then(|epoch| Epoch::from_i64(epoch).ok()) }
+        } else {
+            AddedRepository::Known { repository, replicas: replicas.unwrap_or_default() }
+        })
+    }
+}
+
+#[derive(QueryableByName)]
+struct ChangedRow {
+    #[diesel(sql_type = Text)]
+    position: String,
+    /// `None`: any repository may have changed.
+    #[diesel(sql_type = Nullable<Array<BigInt>>)]
+    ids: Option<Vec<RepositoryId>>,
+}
+
 impl PostgresStore {
     pub(super) async fn changed_repositories(
         &self,
@@ -142,8 +208,9 @@ impl PostgresStore {
     ) -> Result<ChangedRepositories, StoreError> {
         let since = since.map_or("{}", |position| position.0.as_str());
         let read = Statement::new(CHANGED).text(since);
-        let (position, changed): (String, ChangedDoc) = self.document(StoreOp::RepositoryStates, read).await?;
-        Ok(changed.at(position))
+        let op = StoreOp::RepositoryStates;
+        let ChangedRow { position, ids } = self.first(op, read).await?.ok_or_else(|| missing(op))?;
+        Ok(ChangedRepositories::new(FeedPosition(position), ids.map(BTreeSet::from_iter)))
     }
 
     pub(super) async fn groups_of(&self, of: &BTreeSet<RepositoryId>) -> Result<Vec<RepositoryGroup>, StoreError> {

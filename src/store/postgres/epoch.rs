@@ -1,6 +1,6 @@
 //! Records of the nodes' epoch logs, and lost replicas.
 
-use super::{PostgresStore, json, notifications::write_call};
+use super::{PostgresStore, json, notifications::write_call, schema::epoch_logs};
 use crate::rules::{
     epoch::{Epoch, Era, forgotten::Forgotten, log::EpochLog},
     ids::{EpochLogId, NodeId, RepositoryId},
@@ -8,23 +8,19 @@ use crate::rules::{
 };
 use crate::store::{
     Answer, EpochLogChange, EpochLogStore, ListedRepository, LostReplicas, RepositoryPage, StoreOp,
-    epoch::documents::{self, records},
-    listing::PageDoc,
+    models::logs_by_node,
+    rows::{self, PageDoc},
     statement::Statement,
 };
+use diesel::prelude::*;
+use futures_util::TryFutureExt;
 use std::collections::{BTreeMap, BTreeSet};
-
-const LOGS: &str = "SELECT coalesce(json_agg(json_build_object('virtual_storage', virtual_storage, 'storage', storage, \
-                    'log', log, 'highest', highest)), '[]')::text AS document FROM epoch_logs";
 
 const LISTED: &str = "SELECT json_build_object('repositories', coalesce(json_agg(json_build_array(repository_id, \
                       relative_path, generation, \"primary\", primary_epoch, (SELECT json_agg(json_build_array(sr.storage, \
                       sr.generation)) FROM storage_repositories sr WHERE sr.repository_id = r.repository_id))), '[]'))::text \
                       AS document FROM repositories r \
                       WHERE repository_id = ANY (ARRAY(SELECT json_array_elements_text($1::json)::bigint))";
-
-const INVENTORY: &str =
-    "SELECT coalesce(max(inventory), 'null') AS document FROM epoch_logs WHERE virtual_storage = $1 AND storage = $2";
 
 /// Draws the ids, because only the owner of the sequence may set it. A gap of more than a million stems from ids that callers chose.
 const INVENTORY_RECORD: &str = "\
@@ -34,8 +30,8 @@ FROM repositories_repository_id_seq, generate_series(last_value + is_called::int
 
 impl EpochLogStore for PostgresStore {
     fn epoch_logs(&self) -> Answer<'_, BTreeMap<NodeId, EpochLog>> {
-        let op = StoreOp::EpochLogs;
-        Box::pin(async move { records(op, self.document(op, Statement::new(LOGS)).await?) })
+        let logs = epoch_logs::table.select((epoch_logs::table.primary_key(), epoch_logs::log, epoch_logs::highest));
+        Box::pin(self.load(StoreOp::EpochLogs, logs).map_ok(logs_by_node))
     }
 
     fn epoch_logs_record<'a>(&'a self, changes: &'a [EpochLogChange]) -> Answer<'a, BTreeMap<NodeId, EpochLog>> {
@@ -54,12 +50,15 @@ impl EpochLogStore for PostgresStore {
             };
             let wanted: Vec<_> = changes.iter().map(wanted).collect();
             let call = Statement::new("SELECT quorate_epoch_logs_record($1::json)::text AS document");
-            records(op, self.document(op, call.text(json(op, &wanted)?)).await?)
+            self.document(op, call.text(json(op, &wanted)?)).await.map(logs_by_node)
         })
     }
 
     fn inventory<'a>(&'a self, node: &'a NodeId) -> Answer<'a, Option<Inventory>> {
-        Box::pin(self.document(StoreOp::EpochLogs, Statement::new(INVENTORY).node(node)))
+        let op = StoreOp::EpochLogs;
+        let row = epoch_logs::table.find((&node.virtual_storage, &node.storage));
+        let found = self.load::<Option<String>>(op, row.select(epoch_logs::inventory));
+        Box::pin(async move { found.await?.pop().flatten().map(|json| rows::decode(op, &json)).transpose() })
     }
 
     fn inventory_record<'a>(
@@ -104,8 +103,19 @@ impl EpochLogStore for PostgresStore {
     fn forgotten_record<'a>(&'a self, forgotten: &'a BTreeMap<RepositoryId, Forgotten>) -> Answer<'a, u64> {
         Box::pin(async move {
             let op = StoreOp::ForgottenRecord;
+            let row = |(repository, one): (&RepositoryId, &Forgotten)| {
+                let write = one.latest_write();
+                serde_json::json!({
+                    "id": repository,
+                    "generation": write.as_ref().map(|(generation, _)| generation),
+                    "storages": write.as_ref().map(|(_, storages)| storages),
+                    "epoch": one.election.as_ref().map(|(epoch, _)| epoch.to_i64()),
+                    "primary": one.election.as_ref().map(|(_, primary)| primary),
+                })
+            };
+            let rows: Vec<_> = forgotten.iter().map(row).collect();
             let call = Statement::new("SELECT quorate_forgotten_record($1::json)::text AS document");
-            self.document(op, call.text(documents::forgotten(op, forgotten)?)).await
+            self.document(op, call.text(json(op, &rows)?)).await
         })
     }
 

@@ -81,7 +81,7 @@ pub(super) fn of_statement(op: StoreOp, error: tokio_postgres::Error) -> StoreEr
     StoreError::with_source(op, kind, error)
 }
 
-/// Converts an error of a migration. `observed`: the error code read from the wire; `closed`: the connection has ended.
+/// Converts an error of diesel. `observed`: the error code read from the wire; `closed`: the connection has ended.
 pub(super) fn of_query(op: StoreOp, error: Error, observed: Option<SqlState>, closed: bool) -> StoreError {
     let kind = match (&error, observed) {
         (_, Some(code)) => kind_of(code),

@@ -4,7 +4,8 @@ use super::PostgresStore;
 use crate::rules::ids::{NodeId, RepositoryId};
 use crate::store::{
     Answer, FailoverBatch, FailoverOutcome, FailoverSnapshot, FailoverStore, RecordedStorage, StoreError, StoreOp,
-    rows::{self, FailoverDoc, FailoverOutcomeDoc},
+    models::failover_changes,
+    rows::{FailoverDoc, FailoverOutcomeDoc},
     statement::Statement,
 };
 
@@ -97,7 +98,7 @@ impl PostgresStore {
             .voter(proposer)
             .text(why.as_str())
             .text(evidence.as_str())
-            .text(rows::failover_changes(op, batch)?);
+            .text(failover_changes(batch));
         let outcome: FailoverOutcomeDoc = self.written(op, call).await?;
         Ok(outcome.into())
     }

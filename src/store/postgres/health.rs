@@ -1,6 +1,12 @@
 //! Settings, supervisors and votes.
 
-use super::{PostgresStore, json, notifications::write_call};
+use super::{
+    PostgresStore,
+    dsl::{greatest, in_micros, now, quorate_micros},
+    json,
+    notifications::write_call,
+    schema::storages,
+};
 use crate::rules::{
     epoch::{Epoch, Era, Given},
     health::{consensus::Opinion, recusal::RecusalReason, voter::Suspicion},
@@ -12,6 +18,7 @@ use crate::store::{
     Answer, EpochLogStore, HealthSnapshot, HealthStore, Heartbeat, InspectionStore, OperationStore, Registered,
     Registration, StoreError, StoreOp, StoredSettings, VoteBatch, VotesWritten, rows::HealthDoc, statement::Statement,
 };
+use diesel::{data_types::PgTimestamp, insert_into, prelude::*, query_dsl::methods, update};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
@@ -54,20 +61,6 @@ SELECT json_build_object(
 }
 /// For a usual table of supervisors, and for a crowded one.
 const HEALTH_FACTS: [&str; 2] = [health_facts!("supervisors"), health_facts!("quorate_supervisors()")];
-
-/// Never shortens an existing penalty, such as one set by an operator.
-const PENALTY_RAISE: &str = "\
-WITH raised AS (INSERT INTO storages AS s (virtual_storage, storage, penalised_at, penalty_until, penalty_reason)
-    VALUES ($1, $2, statement_timestamp(), statement_timestamp() + $4::bigint * interval '1 microsecond', 'deposed')
-    ON CONFLICT (virtual_storage, storage) DO UPDATE SET penalised_at = excluded.penalised_at,
-        penalty_reason = excluded.penalty_reason, penalty_until = greatest(s.penalty_until, excluded.penalty_until)
-    WHERE quorate_micros(s.penalty_until) IS NOT DISTINCT FROM $3 RETURNING 1)
-SELECT json_build_object('mine', EXISTS (SELECT FROM raised))::text AS document";
-
-const PENALTY_LIFT: &str = "\
-WITH lifted AS (UPDATE storages SET penalty_until = NULL, penalised_at = NULL, penalty_reason = NULL
-    WHERE virtual_storage = $1 AND storage = $2 AND penalty_until IS NOT NULL RETURNING 1)
-SELECT json_build_object('mine', EXISTS (SELECT FROM lifted))::text AS document";
 
 /// Whether a write applied.
 #[derive(Deserialize)]
@@ -173,13 +166,26 @@ impl HealthStore for PostgresStore {
         seen: Option<DatabaseTime>,
         lasting: Duration,
     ) -> Answer<'a, bool> {
-        let call = Statement::new(PENALTY_RAISE).node(node);
-        let call = call.optional_bigint(seen.map(|seen| seen.0)).bigint(micros(lasting));
-        Box::pin(self.changed(StoreOp::PenaltyRaise, call))
+        let key = (storages::virtual_storage.eq(&node.virtual_storage), storages::storage.eq(&node.storage));
+        let cause = (storages::penalised_at.eq(now().nullable()), storages::penalty_reason.eq("deposed"));
+        let until = in_micros(micros(lasting)).nullable();
+        let raise = insert_into(storages::table)
+            .values((key, cause, storages::penalty_until.eq(until)))
+            .on_conflict(storages::table.primary_key())
+            .do_update()
+            // Never shortens an existing penalty, such as one set by an operator.
+            .set((cause, storages::penalty_until.eq(greatest(storages::penalty_until, until))));
+        let is_unchanged = quorate_micros(storages::penalty_until).is_not_distinct_from(seen.map(|seen| seen.0));
+        self.execute(StoreOp::PenaltyRaise, methods::FilterDsl::filter(raise, is_unchanged))
     }
     fn penalty_lift<'a>(&'a self, node: &'a NodeId) -> Answer<'a, bool> {
-        let call = Statement::new(PENALTY_LIFT).node(node);
-        Box::pin(self.changed(StoreOp::PenaltyLift, call))
+        let row = storages::table.find((&node.virtual_storage, &node.storage));
+        let lift = update(row.filter(storages::penalty_until.is_not_null())).set((
+            storages::penalty_until.eq(None::<PgTimestamp>),
+            storages::penalised_at.eq(None::<PgTimestamp>),
+            storages::penalty_reason.eq(None::<&str>),
+        ));
+        self.execute(StoreOp::PenaltyLift, lift)
     }
     fn supervisor_remove<'a>(&'a self, voter: &'a Voter) -> Answer<'a, bool> {
         let call = Statement::new(write_call!("quorate_supervisor_remove($1, $2)")).voter(voter);

@@ -2,18 +2,28 @@
 
 use super::{PostgresStore, json};
 use crate::rules::{
-    ids::{NodeId, RepositoryId, Voter},
+    election::StorageAttributes,
+    ids::{Incarnation, NodeId, RepositoryId, Voter},
     inspection::{ChangeSummary, Placement, RepositoryGroup, merge_groups},
     time::micros,
 };
 use crate::store::{
     Answer, ChangedRepositories, ClusterDetails, FeedPosition, InspectionStore, ListedRepository, RepositorySearch,
-    StoreOp, VacuumBlocker,
-    inspection::{CHANGES_MAX, ChangesRow, DetailsDoc, PlacementRow, RECENT_GROUPS},
+    StoreOp, SupervisorDetails, VacuumBlocker,
+    inspection::{CHANGES_MAX, RECENT_GROUPS},
+    models::{
+        duration,
+        inspection::{ChangesRow, PlacementRow},
+        parse_node,
+    },
     replication::millis,
-    rows,
     statement::Statement,
 };
+use diesel::{
+    QueryableByName,
+    sql_types::{BigInt, Nullable, Text},
+};
+use serde::Deserialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -49,6 +59,61 @@ SELECT json_build_object(
             draining AND coalesce(draining_until > statement_timestamp(), true))), '[]')
         FROM storages))::text AS document";
 
+#[derive(Deserialize)]
+struct DetailsDoc {
+    supervisors: Vec<SupervisorDoc>,
+    storages: Vec<StorageDoc>,
+}
+
+#[derive(Deserialize)]
+struct StorageDoc {
+    virtual_storage: String,
+    storage: String,
+    priority: i32,
+    draining: bool,
+}
+
+#[derive(Deserialize)]
+struct SupervisorDoc {
+    name: String,
+    incarnation: Incarnation,
+    version: Option<String>,
+    address: Option<String>,
+    recused: Option<String>,
+    reasons: Vec<ReasonDoc>,
+}
+
+#[derive(Deserialize)]
+struct ReasonDoc {
+    virtual_storage: String,
+    storage: String,
+    reason: String,
+}
+
+impl From<DetailsDoc> for ClusterDetails {
+    fn from(doc: DetailsDoc) -> ClusterDetails {
+        let supervisor = |doc: SupervisorDoc| {
+            let SupervisorDoc { name, incarnation, version, address, recused, reasons } = doc;
+            let reasons: BTreeMap<NodeId, String> = reasons
+                .into_iter()
+                .filter_map(|row| Some((parse_node(&row.virtual_storage, &row.storage)?, row.reason)))
+                .collect();
+            Some(SupervisorDetails { name: name.parse().ok()?, incarnation, version, address, recused, reasons })
+        };
+        let storages =
+            doc.storages.into_iter().filter_map(|StorageDoc { virtual_storage, storage, priority, draining }| {
+                Some((
+                    parse_node(&virtual_storage, &storage)?,
+                    StorageAttributes { priority, draining, penalised: false },
+                ))
+            });
+        ClusterDetails {
+            supervisors: doc.supervisors.into_iter().filter_map(supervisor).collect(),
+            storages: storages.collect(),
+        }
+    }
+}
+
 /// One pass over the repositories and one over the replicas, both in order of id.
 const PLACEMENTS: &str = "\
 WITH marked AS MATERIALIZED (
@@ -57,16 +122,13 @@ WITH marked AS MATERIALIZED (
     WHERE state NOT IN ('completed', 'dead', 'cancelled') AND job ->> 'change' = 'delete_replica'
       AND job ->> 'repository_id' IS NOT NULL AND job ->> 'target_node_storage' IS NOT NULL
 )
-SELECT coalesce(json_agg(json_build_array(virtual_storage, \"primary\", replicas, up_to_date, repositories)), '[]')::text
-    AS document
-FROM (
-    SELECT virtual_storage, \"primary\", replicas, up_to_date, count(*) AS repositories FROM (
-        SELECT r.virtual_storage, r.\"primary\", count(s.storage) AS replicas,
-            string_agg(s.storage, chr(31)) FILTER (WHERE s.generation = r.generation
-                AND (s.repository_id, s.storage::text) NOT IN (SELECT repository_id, storage FROM marked)) AS up_to_date
-        FROM repositories r LEFT JOIN storage_repositories s ON s.repository_id = r.repository_id
-        GROUP BY r.repository_id) AS each_one
-    GROUP BY virtual_storage, \"primary\", replicas, up_to_date) AS counted";
+SELECT virtual_storage, \"primary\", replicas, up_to_date, count(*) AS repositories FROM (
+    SELECT r.virtual_storage, r.\"primary\", count(s.storage) AS replicas,
+        string_agg(s.storage, chr(31)) FILTER (WHERE s.generation = r.generation
+            AND (s.repository_id, s.storage::text) NOT IN (SELECT repository_id, storage FROM marked)) AS up_to_date
+    FROM repositories r LEFT JOIN storage_repositories s ON s.repository_id = r.repository_id
+    GROUP BY r.repository_id) AS each_one
+GROUP BY virtual_storage, \"primary\", replicas, up_to_date";
 
 /// Grouped by ten seconds; `merge` joins the groups of one failover.
 const CHANGES: &str = "\
@@ -75,13 +137,13 @@ WITH recent AS (
       AND at <= CASE WHEN $3 = 0 THEN 'infinity' ELSE statement_timestamp() - $3 * interval '1 millisecond' END
     ORDER BY at DESC LIMIT $2
 )
-SELECT coalesce(json_agg(row), '[]')::text AS document FROM (
-    SELECT json_build_array(r.virtual_storage, c.previous, json_agg(DISTINCT c.current), d.why,
-        json_agg(DISTINCT d.supervisor), count(*), min(r.relative_path), quorate_age(min(c.at)), quorate_age(max(c.at)),
-        max(c.epoch), CASE WHEN count(*) <= 100 THEN json_agg(DISTINCT c.repository_id) END) AS row
-    FROM recent c LEFT JOIN repositories r USING (repository_id) LEFT JOIN decisions d ON d.id = c.decision
-    GROUP BY r.virtual_storage, c.previous, d.why, floor(extract(epoch FROM c.at) / 10)
-    ORDER BY max(c.at) DESC LIMIT $4) AS grouped";
+SELECT r.virtual_storage, c.previous, d.why, count(*) AS repositories, min(r.relative_path) AS relative_path,
+    quorate_age(min(c.at)) AS first_age, quorate_age(max(c.at)) AS last_age, max(c.epoch) AS epoch,
+    json_agg(DISTINCT c.current)::text AS elected, json_agg(DISTINCT d.supervisor)::text AS supervisors,
+    CASE WHEN count(*) <= 100 THEN json_agg(DISTINCT c.repository_id)::text END AS ids
+FROM recent c LEFT JOIN repositories r USING (repository_id) LEFT JOIN decisions d ON d.id = c.decision
+GROUP BY r.virtual_storage, c.previous, d.why, floor(extract(epoch FROM c.at) / 10)
+ORDER BY max(c.at) DESC LIMIT $4";
 
 /// Everything whose snapshot is older than others' writes. The server hides from ordinary roles when a transaction of
 /// another role began, and before version 17 since when a slot is unused. These count if they are $2 transactions old. A
@@ -102,11 +164,21 @@ WITH blockers (description, open_for, transactions) AS (
         clock_timestamp() - (to_jsonb(s) ->> 'inactive_since')::timestamptz, greatest(age(xmin), age(catalog_xmin))
     FROM pg_replication_slots s WHERE database = current_database() OR database IS NULL
 )
-SELECT json_build_array(description, quorate_micros(open_for), transactions)::text AS document FROM blockers
+SELECT description, quorate_micros(open_for) AS open_micros, transactions::bigint FROM blockers
 WHERE transactions > 0 AND coalesce(quorate_micros(open_for) >= $1, transactions >= $2)
 ORDER BY transactions DESC LIMIT 1";
 /// With three supervisors at rest this takes about an hour. Reads are hardly slower before.
 const TRANSACTIONS_MIN: i64 = 10_000;
+
+#[derive(QueryableByName)]
+struct BlockerRow {
+    #[diesel(sql_type = Text)]
+    description: String,
+    #[diesel(sql_type = Nullable<BigInt>)]
+    open_micros: Option<i64>,
+    #[diesel(sql_type = BigInt)]
+    transactions: i64,
+}
 
 impl PostgresStore {
     fn grouped_changes(&self, within: Duration, until: Duration, groups: i64) -> Answer<'_, Vec<ChangeSummary>> {
@@ -114,8 +186,7 @@ impl PostgresStore {
         let limit = i64::try_from(CHANGES_MAX).unwrap_or(i64::MAX);
         let read = Statement::new(CHANGES).bigint(millis(within)).bigint(limit).bigint(millis(until)).bigint(groups);
         Box::pin(async move {
-            let changes = self.ask_within(op, self.options.count_timeout, read).await?;
-            let rows: Vec<ChangesRow> = rows::decode(op, &changes)?;
+            let rows = self.load_within(op, Some(self.options.count_timeout), read).await?;
             Ok(merge_groups(rows.into_iter().filter_map(ChangesRow::read).collect()))
         })
     }
@@ -141,8 +212,7 @@ impl InspectionStore for PostgresStore {
     fn placements(&self) -> Answer<'_, Vec<Placement>> {
         let op = StoreOp::Placements;
         Box::pin(async move {
-            let counted = self.ask_within(op, self.options.count_timeout, Statement::new(PLACEMENTS)).await?;
-            let rows: Vec<PlacementRow> = rows::decode(op, &counted)?;
+            let rows = self.load_within(op, Some(self.options.count_timeout), Statement::new(PLACEMENTS)).await?;
             Ok(rows.into_iter().filter_map(PlacementRow::read).collect())
         })
     }
@@ -159,9 +229,11 @@ impl InspectionStore for PostgresStore {
         let op = StoreOp::VacuumBlocker;
         let read = Statement::new(VACUUM_BLOCKER).bigint(micros(open_for)).bigint(TRANSACTIONS_MIN);
         Box::pin(async move {
-            let Some(found) = self.ask(op, read).await? else { return Ok(None) };
-            let (description, open_for, transactions): (_, Option<u64>, _) = rows::decode(op, &found)?;
-            Ok(Some(VacuumBlocker { description, open_for: open_for.map(Duration::from_micros), transactions }))
+            let Some(BlockerRow { description, open_micros, transactions }) = self.first(op, read).await? else {
+                return Ok(None);
+            };
+            let transactions = transactions.unsigned_abs();
+            Ok(Some(VacuumBlocker { description, open_for: open_micros.map(duration), transactions }))
         })
     }
 

@@ -1,9 +1,9 @@
 //! The PostgreSQL store.
 //!
-//! Every operation is one round trip and one transaction. A read is one SELECT that returns a JSON document for
-//! `store::rows`; only the facts of an election, which every lookup reads, are plain columns (see `facts`). A write is
-//! one call of a function from the migrations, or one statement. So a frozen supervisor cannot leave a transaction
-//! open, and a transaction pooler can be used.
+//! Every operation is one round trip and one transaction. Plain statements use diesel's DSL over `schema`. A read of
+//! several tables is one handwritten SELECT, most of which return a JSON document for `store::rows`. A write with rules is
+//! one call of a function from the migrations. So a frozen supervisor cannot leave a transaction open, and a transaction
+//! pooler can be used.
 //!
 //! Each operation has three limits: the server's `statement_timeout` and `lock_timeout`, and a slightly longer one here
 //! for a server that does not answer. If the caller is cancelled, the connection is closed.
@@ -13,9 +13,11 @@ mod catalog;
 mod census;
 mod connection;
 mod copy_groups;
+mod dsl;
 mod election;
 mod epoch;
 mod errors;
+mod executor;
 mod failover;
 mod health;
 mod inspection;
@@ -27,15 +29,15 @@ mod repeat;
 mod replication;
 mod repositories;
 mod rights;
+mod schema;
 
 use super::{COUNT_LIMIT, StoreError, StoreErrorKind, StoreOp, rows, statement::Document, statement::Statement};
-use connection::Connection;
 use connection::address::{Address, Schema};
 use connection::pool::Pool;
-use connection::row::ResultRow;
+use connection::{Connection, Response, request::Request};
 use copy_groups::CopyGroups;
 use deadpool::unmanaged::Object;
-use diesel::{deserialize::FromSqlRow, pg::Pg, sql_types::Untyped};
+use executor::Loads;
 use rights::Refused;
 use std::{
     fmt,
@@ -361,8 +363,7 @@ impl PostgresStore {
         let op = StoreOp::ElectionFacts;
         let statement = Statement::new("SELECT \"primary\" AS document FROM repositories WHERE repository_id = $1");
         let mut connection = self.pool.get().await?;
-        let row = connection.ask(op, &statement.bigint(repository.0), &self.options, None).await?;
-        Ok(read::<Document>(op, row)?.and_then(|row| row.document))
+        connection.document(op, &statement.bigint(repository.0), &self.options).await
     }
 
     /// Sends a statement and returns the document of its row; `None` if there is no row or it is NULL.
@@ -372,26 +373,20 @@ impl PostgresStore {
     }
 
     /// Sends a statement and returns its first row.
-    async fn first<T>(&self, op: StoreOp, statement: Statement) -> Result<Option<T>, StoreError>
-    where
-        T: FromSqlRow<Untyped, Pg>,
-    {
-        self.first_within(op, &statement, None).await
+    async fn first<'a, U: Send>(&'a self, op: StoreOp, query: impl Loads<'a, U>) -> Result<Option<U>, StoreError> {
+        Ok(self.load(op, query).await?.into_iter().next())
     }
 
-    async fn first_on<T>(
+    async fn send_on(
         &self,
         connection: &mut Connection,
         op: StoreOp,
-        statement: &Statement,
+        request: &Request,
         time_limit: Option<Duration>,
-    ) -> Result<Option<T>, StoreError>
-    where
-        T: FromSqlRow<Untyped, Pg>,
-    {
+    ) -> Result<Response, StoreError> {
         let limit = time_limit.unwrap_or(self.options.statement_timeout).saturating_add(MARGIN);
-        match tokio::time::timeout(limit, connection.ask(op, statement, &self.options, time_limit)).await {
-            Ok(Ok(row)) => read(op, row),
+        match tokio::time::timeout(limit, connection.ask(op, request, &self.options, time_limit)).await {
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(rights::explain(error, Refused::Data, connection, &self.options).await),
             Err(elapsed) => {
                 connection.record_loss();
@@ -402,7 +397,7 @@ impl PostgresStore {
 
     /// Sends a statement with its own time limit and returns its document.
     async fn ask_within(&self, op: StoreOp, limit: Duration, statement: Statement) -> Result<String, StoreError> {
-        let row: Option<Document> = self.first_within(op, &statement, Some(limit)).await?;
+        let row: Option<Document> = self.load_within(op, Some(limit), statement).await?.pop();
         row.and_then(|row| row.document).ok_or_else(|| missing(op))
     }
 
@@ -412,18 +407,8 @@ impl PostgresStore {
         op: StoreOp,
         statement: Statement,
     ) -> Result<T, StoreError> {
-        rows::decode(op, &self.answer(op, statement).await?)
+        rows::decode(op, &self.ask(op, statement).await?.ok_or_else(|| missing(op))?)
     }
-
-    /// Sends a statement that always returns a document.
-    async fn answer(&self, op: StoreOp, statement: Statement) -> Result<String, StoreError> {
-        self.ask(op, statement).await?.ok_or_else(|| missing(op))
-    }
-}
-
-fn read<T: FromSqlRow<Untyped, Pg>>(op: StoreOp, row: Option<ResultRow>) -> Result<Option<T>, StoreError> {
-    let row = row.map(|row| row.read()).transpose();
-    row.map_err(|error| StoreError::with_source(op, StoreErrorKind::BadRow(error.to_string()), error))
 }
 
 fn missing(op: StoreOp) -> StoreError {

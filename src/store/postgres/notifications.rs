@@ -5,8 +5,8 @@
 //! notifications, which are sent after its commit in a transaction that does not wait for the disk. If one is lost, the
 //! listeners find its row in `changes` at their next check.
 
-use super::{PostgresStore, json, missing};
-use crate::store::{StoreError, StoreOp, rows, statement::Document, statement::Statement};
+use super::{PostgresStore, Request, json, missing};
+use crate::store::{StoreError, StoreOp, rows, statement::Statement};
 use futures_util::future::poll_immediate;
 use serde::Deserialize;
 use std::{
@@ -88,8 +88,9 @@ impl PostgresStore {
     /// the caller's runtime, but their result is not awaited.
     pub(super) async fn write(&self, op: StoreOp, write: Statement) -> Result<String, StoreError> {
         let mut connection = self.connection(op).await?;
-        let row: Option<Document> = self.first_on(&mut connection, op, &write, None).await?;
-        let answer = row.and_then(|row| row.document).ok_or_else(|| missing(op))?;
+        let request = Request::new(op, &write)?;
+        let answer =
+            self.send_on(&mut connection, op, &request, None).await?.document(op)?.ok_or_else(|| missing(op))?;
         let WriteNotifications { elections, notifications } =
             rows::decode::<Option<_>>(op, &answer)?.unwrap_or_default();
         if elections.is_empty() && notifications.is_empty() {
@@ -103,7 +104,7 @@ impl PostgresStore {
                 let mut sender = Some(sender);
                 while let Some(notifications) = notifier.next(&mut sender) {
                     let Ok(notifications) = json(op, &notifications) else { continue };
-                    let notify = Statement::new(NOTIFY).text(notifications);
+                    let Ok(notify) = Request::new(op, &Statement::new(NOTIFY).text(notifications)) else { continue };
                     let _ = tokio::time::timeout(LIMIT, connection.send_unprepared(op, &notify, &options)).await;
                 }
             });

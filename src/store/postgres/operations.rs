@@ -1,6 +1,11 @@
 //! Planned changes by operators.
 
-use super::{PostgresStore, migrations};
+use super::{
+    PostgresStore,
+    dsl::{age, ago, from_now, least, strpos},
+    migrations, missing,
+    schema::{cluster_events as events, cluster_labels, operations, pauses, storages, write_demands},
+};
 use crate::rules::{
     ids::{NodeId, SupervisorName, VirtualStorage},
     inspection::{DEMAND_TTL, WriteDemands},
@@ -10,13 +15,23 @@ use crate::rules::{
 use crate::store::{
     AddedRepository, Answer, ClusterEvent, EventPage, FailoverPause, Maintenance, NewOperation, NewRepository,
     Operation, OperationSearch, OperationStore, Outcome, StoreOp,
-    events::{EventsDoc, label, labels, subject},
-    operations::{FIRST_RELEASE, MaintenanceDoc, OperationRow, demands, quorums_text},
+    models::{
+        duration,
+        operations::{
+            BY_OPERATOR, EventRow, OperationRow, PauseRow, demands, in_order, label, labels, quorums_text, subject,
+        },
+        page_size, parse_node,
+    },
+    operations::FIRST_RELEASE,
     replication::millis,
-    rows,
     statement::Statement,
 };
+use diesel::{delete, dsl, insert_into, prelude::*, sql_types::Bool, update};
+use futures_util::TryFutureExt;
+use serde::Deserialize;
 use std::{collections::BTreeSet, time::Duration};
+
+// Each of these joins two statements for one round trip, which the DSL cannot express.
 
 /// Returns a row only if the operation is new.
 const BEGIN: &str = "\
@@ -25,57 +40,7 @@ new AS (
     INSERT INTO operations (id, actor, supervisor, request, reason) VALUES ($1, $2, $3, $4, $5)
     ON CONFLICT (id) DO NOTHING RETURNING id)
 SELECT id AS document FROM new";
-const END: &str = "\
-WITH ended AS (UPDATE operations SET result = $2 WHERE id = $1 AND result IS NULL RETURNING id)
-SELECT count(*)::text AS document FROM ended";
 
-macro_rules! operation {
-    () => {
-        "json_build_array(id, actor, supervisor, request, reason, quorate_age(at), result)"
-    };
-}
-const ONE: &str = concat!("SELECT ", operation!(), "::text AS document FROM operations WHERE id = $1");
-const LAST: &str = concat!(
-    "SELECT coalesce(json_agg(",
-    operation!(),
-    " ORDER BY at DESC), '[]')::text AS document FROM (SELECT * FROM operations ORDER BY at DESC LIMIT $1) AS last"
-);
-
-/// The last operations between $2 and $3 milliseconds ago, that follow the one with id $4 and whose request contains $5.
-macro_rules! recent {
-    ($condition:literal) => {
-        concat!(
-            "SELECT coalesce(json_agg(",
-            operation!(),
-            " ORDER BY at DESC, id DESC), '[]')::text AS document FROM (
-    SELECT * FROM operations WHERE at >= statement_timestamp() - $2 * interval '1 millisecond'
-      AND at <= least((SELECT at FROM operations WHERE id = $4),
-                      CASE WHEN $3 = 0 THEN 'infinity' ELSE statement_timestamp() - $3 * interval '1 millisecond' END)
-      AND ($4 IS NULL OR (at, id) < ((SELECT at FROM operations WHERE id = $4), $4)) AND strpos(request, $5) > 0",
-            $condition,
-            " ORDER BY at DESC, id DESC LIMIT $1) AS last"
-        )
-    };
-}
-const RECENT: &str = recent!("");
-/// As the index `operations_of_operators` has it.
-const OF_OPERATORS: &str =
-    recent!(" AND substr(request, 1, 5) <> 'repo ' AND substr(request, 1, 25) <> '{\"operation\":{\"do\":\"repo-'");
-
-const LABELS: &str = "SELECT coalesce(json_agg(json_build_array(label, virtual_storage, storage, value)), '[]')::text \
-                      AS document FROM cluster_labels";
-const LABEL: &str = "\
-WITH given AS (
-    INSERT INTO cluster_labels (label, virtual_storage, storage, value) VALUES ($1, $2, $3, $4)
-    ON CONFLICT (label, virtual_storage, storage) DO UPDATE SET value = excluded.value RETURNING label)
-SELECT count(*)::text AS document FROM given";
-const NO_LABEL: &str = "\
-WITH gone AS (DELETE FROM cluster_labels WHERE label = $1 AND virtual_storage = $2 AND storage = $3 RETURNING label)
-SELECT count(*)::text AS document FROM gone";
-
-const DEMANDS: &str = "\
-SELECT coalesce(json_agg(json_build_array(supervisor, quorums)), '[]')::text AS document FROM write_demands
-WHERE supervisor = '' OR at > clock_timestamp() - $1 * interval '1 millisecond'";
 const DEMAND: &str = "\
 WITH expired AS (
     DELETE FROM write_demands WHERE supervisor IN (
@@ -85,40 +50,6 @@ WITH expired AS (
     INSERT INTO write_demands (supervisor, quorums) VALUES ($1, $2)
     ON CONFLICT (supervisor) DO UPDATE SET quorums = excluded.quorums, at = excluded.at RETURNING supervisor)
 SELECT count(*)::text AS document FROM given";
-
-macro_rules! events {
-    ($page:literal, $last:literal) => {
-        concat!(
-            "SELECT json_build_object('events', coalesce(json_agg(json_build_array(id, quorate_age(at), kind, subject, state, \
-             details) ORDER BY id), '[]'), 'last', ",
-            $last,
-            ")::text AS document FROM (SELECT * FROM cluster_events ",
-            $page,
-            ") AS page"
-        )
-    };
-}
-const EVENTS: &str = events!(
-    "WHERE id > $1 ORDER BY id LIMIT $2",
-    "CASE WHEN count(*) = $2 THEN max(id) ELSE (SELECT coalesce(max(id), 0) FROM cluster_events) END"
-);
-const RECENT_EVENTS: &str =
-    events!("WHERE at >= clock_timestamp() - $1 * interval '1 millisecond' ORDER BY at DESC LIMIT 1000", "0");
-
-const PAUSE: &str = "\
-WITH begun AS (
-    INSERT INTO pauses (until, actor, reason) VALUES (clock_timestamp() + $1 * interval '1 millisecond', $2, $3)
-    ON CONFLICT (single) DO UPDATE SET until = excluded.until, actor = excluded.actor, reason = excluded.reason RETURNING single)
-SELECT count(*)::text AS document FROM begun";
-const RESUME: &str = "WITH ended AS (DELETE FROM pauses RETURNING single) SELECT count(*)::text AS document FROM ended";
-
-const DRAIN: &str = "\
-WITH drained AS (
-    INSERT INTO storages (virtual_storage, storage, draining, draining_until)
-    VALUES ($1, $2, true, clock_timestamp() + $3 * interval '1 millisecond')
-    ON CONFLICT (virtual_storage, storage) DO UPDATE SET draining = true, draining_until = excluded.draining_until
-    RETURNING storage)
-SELECT count(*)::text AS document FROM drained";
 
 const HIDE_MIGRATIONS: &str = "\
 WITH later AS (DELETE FROM __diesel_schema_migrations WHERE version > $1 RETURNING version),
@@ -133,11 +64,43 @@ SELECT json_build_object(
             virtual_storage, storage, quorate_micros(draining_until - statement_timestamp()))), '[]')
         FROM storages WHERE draining AND draining_until > statement_timestamp()))::text AS document";
 
+#[derive(Deserialize)]
+struct MaintenanceDoc {
+    pause: Option<PauseRow>,
+    drains: Vec<DrainRow>,
+}
+
+#[derive(Deserialize)]
+struct DrainRow {
+    virtual_storage: String,
+    storage: String,
+    micros_left: i64,
+}
+
+#[dsl::auto_type]
+fn operation_rows() -> _ {
+    operations::table.select((
+        operations::id,
+        operations::actor,
+        operations::supervisor,
+        operations::request,
+        operations::reason,
+        age(operations::at),
+        operations::result,
+    ))
+}
+
+#[dsl::auto_type]
+fn event_rows() -> _ {
+    events::table.select((events::id, age(events::at), events::kind, events::subject, events::state, events::details))
+}
+
 impl PostgresStore {
     /// The pause in force, for electors.
     pub(super) async fn read_maintenance(&self, op: StoreOp) -> Result<Maintenance, crate::store::StoreError> {
         let read: MaintenanceDoc = self.document(op, Statement::new(MAINTENANCE)).await?;
-        Ok(read.into())
+        let drain = |row: &DrainRow| Some((parse_node(&row.virtual_storage, &row.storage)?, duration(row.micros_left)));
+        Ok(Maintenance { pause: read.pause.map(Into::into), drains: read.drains.iter().filter_map(drain).collect() })
     }
 }
 
@@ -150,38 +113,36 @@ impl OperationStore for PostgresStore {
             if self.ask(op, begin).await?.is_some() {
                 return Ok(None);
             }
-            let known: OperationRow = self.document(op, Statement::new(ONE).text(id)).await?;
+            let known: OperationRow =
+                self.load(op, operation_rows().find(id)).await?.pop().ok_or_else(|| missing(op))?;
             Ok(Some(known.into()))
         })
     }
 
     fn operation_end<'a>(&'a self, id: &'a str, result: &'a str) -> Answer<'a, ()> {
-        let end = Statement::new(END).text(id).text(result);
-        Box::pin(async move { self.ask(StoreOp::OperationEnd, end).await.map(drop) })
+        let running = operations::table.find(id).filter(operations::result.is_null());
+        Box::pin(self.execute(StoreOp::OperationEnd, update(running).set(operations::result.eq(result))).map_ok(drop))
     }
 
     fn operations(&self, limit: u32) -> Answer<'_, Vec<Operation>> {
-        let op = StoreOp::Operations;
-        let read = Statement::new(LAST).bigint(i64::from(limit.clamp(1, 1_000)));
-        Box::pin(async move {
-            let last: Vec<OperationRow> = rows::decode(op, &self.answer(op, read).await?)?;
-            Ok(last.into_iter().map(Operation::from).collect())
-        })
+        let last = operation_rows().order(operations::at.desc()).limit(page_size(limit));
+        self.load_into::<OperationRow, _>(StoreOp::Operations, last)
     }
 
     fn pause_set<'a>(&'a self, pause: Option<&'a FailoverPause>) -> Answer<'a, ()> {
-        let set = match pause {
-            Some(FailoverPause { left, actor, reason }) => {
-                Statement::new(PAUSE).bigint(millis(*left)).text(actor).text(reason)
-            }
-            None => Statement::new(RESUME),
+        let Some(FailoverPause { left, actor, reason }) = pause else {
+            return Box::pin(self.execute(StoreOp::PauseSet, delete(pauses::table)).map_ok(drop));
         };
-        Box::pin(async move { self.ask(StoreOp::PauseSet, set).await.map(drop) })
+        let row = (pauses::until.eq(from_now(*left)), pauses::actor.eq(actor), pauses::reason.eq(reason));
+        let set = insert_into(pauses::table).values(row).on_conflict(pauses::single).do_update().set(row);
+        Box::pin(self.execute(StoreOp::PauseSet, set).map_ok(drop))
     }
 
     fn drain_for<'a>(&'a self, node: &'a NodeId, lasting: Duration) -> Answer<'a, ()> {
-        let drain = Statement::new(DRAIN).node(node).bigint(millis(lasting));
-        Box::pin(async move { self.ask(StoreOp::DrainFor, drain).await.map(drop) })
+        let key = (storages::virtual_storage.eq(&node.virtual_storage), storages::storage.eq(&node.storage));
+        let drain = (storages::draining.eq(true), storages::draining_until.eq(from_now(lasting).nullable()));
+        let insert = insert_into(storages::table).values((key, drain)).on_conflict(storages::table.primary_key());
+        Box::pin(self.execute(StoreOp::DrainFor, insert.do_update().set(drain)).map_ok(drop))
     }
 
     fn admit_first_release(&self) -> Answer<'_, ()> {
@@ -201,32 +162,46 @@ impl OperationStore for PostgresStore {
     }
 
     fn operations_search<'a>(&'a self, search: &'a OperationSearch) -> Answer<'a, Vec<Operation>> {
-        let op = StoreOp::Operations;
-        let sql = if search.records { RECENT } else { OF_OPERATORS };
-        let read = Statement::new(sql).bigint(i64::from(search.limit.clamp(1, 1_000))).bigint(millis(search.within));
-        let read = read.bigint(millis(search.until)).optional_text(search.before.as_deref());
-        let read = read.text(search.containing.as_deref().unwrap_or_default());
-        Box::pin(async move {
-            let found: Vec<OperationRow> = rows::decode(op, &self.answer(op, read).await?)?;
-            Ok(found.into_iter().map(Operation::from).collect())
-        })
+        let mut query = operation_rows().filter(operations::at.ge(ago(search.within))).into_boxed();
+        if let Some(before) = &search.before {
+            let began = || operations::table.find(before).select(operations::at).into_boxed().single_value();
+            let at = operations::at.nullable();
+            query = query.filter(at.le(began()).and(at.lt(began()).or(operations::id.lt(before))));
+        }
+        if !search.until.is_zero() {
+            query = query.filter(operations::at.le(ago(search.until)));
+        }
+        if let Some(text) = &search.containing {
+            query = query.filter(strpos(operations::request, text).gt(0));
+        }
+        if !search.records {
+            query = query.filter(dsl::sql::<Bool>(BY_OPERATOR));
+        }
+        let query = query.order((operations::at.desc(), operations::id.desc())).limit(page_size(search.limit));
+        self.load_into::<OperationRow, _>(StoreOp::Operations, query)
     }
 
     fn labels(&self) -> Answer<'_, ClusterLabels> {
-        Box::pin(async { Ok(labels(self.document(StoreOp::Labels, Statement::new(LABELS)).await?)) })
+        Box::pin(self.load(StoreOp::Labels, cluster_labels::table).map_ok(labels))
     }
 
     fn label_set<'a>(&'a self, change: &'a LabelChange) -> Answer<'a, ()> {
-        let (label, node, value) = label(change);
-        let sql = if value.is_some() { LABEL } else { NO_LABEL };
-        let set = Statement::new(sql).text(label).text(node.0).text(node.1);
-        let set = value.into_iter().fold(set, Statement::text);
-        Box::pin(async move { self.ask(StoreOp::Labels, set).await.map(drop) })
+        let (label, (virtual_storage, storage), value) = label(change);
+        let Some(value) = value.map(|value| cluster_labels::value.eq(value)) else {
+            let row = cluster_labels::table.find((label, virtual_storage, storage));
+            return Box::pin(self.execute(StoreOp::Labels, delete(row)).map_ok(drop));
+        };
+        let node = (cluster_labels::virtual_storage.eq(virtual_storage), cluster_labels::storage.eq(storage));
+        let insert = insert_into(cluster_labels::table).values((cluster_labels::label.eq(label), node, value));
+        let set = insert.on_conflict(cluster_labels::table.primary_key()).do_update().set(value);
+        Box::pin(self.execute(StoreOp::Labels, set).map_ok(drop))
     }
 
     fn write_demands(&self) -> Answer<'_, WriteDemands> {
-        let read = Statement::new(DEMANDS).bigint(millis(DEMAND_TTL));
-        Box::pin(async { Ok(demands(self.document(StoreOp::WriteDemands, read).await?)) })
+        let current = write_demands::table
+            .filter(write_demands::supervisor.eq("").or(write_demands::at.gt(ago(DEMAND_TTL))))
+            .select((write_demands::supervisor, write_demands::quorums));
+        Box::pin(self.load(StoreOp::WriteDemands, current).map_ok(demands))
     }
 
     fn write_demand_set<'a>(
@@ -245,13 +220,23 @@ impl OperationStore for PostgresStore {
     }
 
     fn events(&self, after: Option<i64>, limit: u32) -> Answer<'_, Option<EventPage>> {
-        let read = Statement::new(EVENTS).bigint(after.unwrap_or(i64::MAX)).bigint(i64::from(limit.clamp(1, 1_000)));
-        Box::pin(async move { Ok(Some(self.document::<EventsDoc>(StoreOp::Events, read).await?.into())) })
+        let after = after.unwrap_or(i64::MAX);
+        // Without new events this reads the last one, whose id is the position.
+        let last = events::table.select(dsl::max(events::id)).into_boxed().single_value();
+        let page = event_rows()
+            .filter(events::id.ge(least(after.saturating_add(1), last)))
+            .order(events::id)
+            .limit(page_size(limit));
+        Box::pin(self.load(StoreOp::Events, page).map_ok(move |mut rows: Vec<EventRow>| {
+            let next = rows.last().map_or(0, |last| last.id);
+            rows.retain(|row| row.id > after);
+            Some(EventPage::new(in_order(rows), next))
+        }))
     }
 
     fn recent_events(&self, within: Duration) -> Answer<'_, Vec<ClusterEvent>> {
-        let read = Statement::new(RECENT_EVENTS).bigint(millis(within));
-        Box::pin(async move { Ok(EventPage::from(self.document::<EventsDoc>(StoreOp::Events, read).await?).events) })
+        let recent = event_rows().filter(events::at.ge(ago(within))).order(events::at.desc()).limit(1_000);
+        Box::pin(self.load(StoreOp::Events, recent).map_ok(in_order))
     }
 
     fn repositories_add<'a>(

@@ -1,6 +1,12 @@
 //! Stored nodes, moves and deletions.
 
-use super::{PostgresStore, json, notifications::write_call};
+use super::{
+    PostgresStore,
+    dsl::{abs, age, now},
+    json,
+    notifications::write_call,
+    schema::{deletions, mover},
+};
 use crate::rules::{
     election::Fence,
     epoch::{Epoch, Generation},
@@ -9,17 +15,29 @@ use crate::rules::{
 };
 use crate::store::{
     Answer, Deleted, Outcome, StoreOp,
+    models::{NodeCount, by_node},
     outcome::{Done, outcome},
     placement::{
-        Deletion, MOVER_LEASE, MoveStep, PlacementRecords, PlacementStore, STARTED_MAX, StoredNode,
-        documents::{DeletionRow, PlacementDoc, changed, move_rows, node_row, node_rows},
+        Deletion, MOVER_LEASE, MoveCount, MoveStep, NodeState, PlacementRecords, PlacementStore, STARTED_MAX,
+        StoredNode,
+        documents::{self, BYTES_MAX, changed},
     },
     replication::millis,
     rows,
     statement::Statement,
 };
+use diesel::{
+    insert_into,
+    prelude::*,
+    query_dsl::methods,
+    sql_types::{Nullable, Text},
+};
 use serde::Deserialize;
-use std::{collections::BTreeSet, time::Duration};
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// A lease from the future has ended, too: the clock was set back.
 const PLACEMENT: &str = "\
@@ -35,40 +53,119 @@ SELECT json_build_object(
         GROUP BY virtual_storage, storage) AS each_node (counted))
 )::text AS document";
 
-const LEASE: &str = "\
-WITH taken AS (
-    INSERT INTO mover AS m (supervisor, at) VALUES ($1, clock_timestamp())
-    ON CONFLICT (single) DO UPDATE SET supervisor = excluded.supervisor, at = excluded.at
-    WHERE m.supervisor = $1 OR abs(quorate_age(m.at)) >= $2 * 1000 RETURNING single)
-SELECT (count(*) > 0)::text AS document FROM taken";
-
-macro_rules! deletions {
-    ($condition:literal) => {
-        concat!(
-            "SELECT coalesce(json_agg(one), '[]')::text AS document FROM (SELECT quorate_deletion_row(d, NULL) AS one \
-             FROM (SELECT * FROM deletions WHERE done_at IS NULL",
-            $condition,
-            " ORDER BY NOT erases, error IS NULL, id LIMIT 1000) AS d) AS listed"
-        )
-    };
+/// Virtual storage, storage, address, state.
+fn node_row((node, stored): (&NodeId, &StoredNode)) -> String {
+    serde_json::json!([node.virtual_storage, node.storage, stored.address, stored.state]).to_string()
 }
-const DELETIONS: &str = deletions!("");
-const ERASURES: &str =
-    deletions!(" AND erases AND virtual_storage = $1 AND relative_path IN (SELECT json_array_elements_text($2::json))");
 
-/// Path, generation, primary, epoch, up-to-date and assigned storages.
-type RepositoryRow =
-    (RelativePath, Option<Generation>, Option<Storage>, Option<i64>, BTreeSet<Storage>, BTreeSet<Storage>);
+fn node_rows(nodes: &BTreeSet<NodeId>) -> String {
+    nodes.iter().map(|node| serde_json::json!([node.virtual_storage, node.storage])).collect::<Value>().to_string()
+}
 
-/// Id, virtual storage, the move, its stage, whether it is cancelled, its age, whether its target has a deletion, and its repository.
+/// Repository, source, target, reason, rank, bytes, copies.
+fn move_rows(moves: &[Move]) -> String {
+    let row = |Move { repository, from, to, reason, bytes, copies }: &Move| {
+        serde_json::json!([repository, from, to, reason, *reason as u8, (*bytes).min(BYTES_MAX), copies])
+    };
+    moves.iter().map(row).collect::<Value>().to_string()
+}
+
 #[derive(Deserialize)]
-struct MoveRow(i64, VirtualStorage, Move, Stage, bool, i64, bool, Option<RepositoryRow>);
+struct PlacementDoc {
+    nodes: Vec<NodeRow>,
+    settings: BTreeMap<String, String>,
+    mover: Option<String>,
+    moves: Vec<MoveCount>,
+    deletions: Vec<NodeCount>,
+}
+
+#[derive(Deserialize)]
+struct NodeRow {
+    virtual_storage: VirtualStorage,
+    storage: Storage,
+    address: Option<String>,
+    state: NodeState,
+}
+
+impl From<PlacementDoc> for PlacementRecords {
+    fn from(PlacementDoc { nodes, settings, mover, mut moves, deletions }: PlacementDoc) -> Self {
+        let node = |NodeRow { virtual_storage, storage, address, state }| {
+            (NodeId::new(virtual_storage, storage), StoredNode { address, state })
+        };
+        let deletions = by_node(deletions);
+        moves.sort_by_key(|count| (count.reason, count.has_started));
+        Self {
+            nodes: nodes.into_iter().map(node).collect(),
+            settings: documents::settings(&settings),
+            mover,
+            moves,
+            deletions,
+        }
+    }
+}
+
+#[derive(Queryable, Deserialize)]
+struct DeletionRow {
+    id: i64,
+    repository: RepositoryId,
+    virtual_storage: VirtualStorage,
+    storage: Storage,
+    relative_path: RelativePath,
+    replica_path: Option<String>,
+    erases: bool,
+    epoch: Option<i64>,
+    primary: Option<Storage>,
+    error: Option<String>,
+}
+
+impl From<DeletionRow> for Deletion {
+    fn from(row: DeletionRow) -> Self {
+        let DeletionRow { id, repository, relative_path, replica_path, erases, primary, error, .. } = row;
+        let node = NodeId::new(row.virtual_storage, row.storage);
+        let epoch = row.epoch.and_then(|raw| Epoch::from_i64(raw).ok());
+        Self { id, repository, node, relative_path, replica_path, erases, epoch, primary, error }
+    }
+}
+
+impl Deletion {
+    /// Id, epoch and error of each.
+    fn results(all: &[Deletion]) -> String {
+        let error = |one: &Deletion| one.error.as_deref().map(crate::store::replication::shortened);
+        all.iter()
+            .map(|one| serde_json::json!([one.id, one.epoch.map(Epoch::to_i64), error(one)]))
+            .collect::<Value>()
+            .to_string()
+    }
+}
+
+#[derive(Deserialize)]
+struct RepositoryRow {
+    relative_path: RelativePath,
+    generation: Option<Generation>,
+    primary: Option<Storage>,
+    epoch: Option<i64>,
+    up_to_date: BTreeSet<Storage>,
+    assigned: BTreeSet<Storage>,
+}
+
+#[derive(Deserialize)]
+struct MoveRow {
+    id: i64,
+    virtual_storage: VirtualStorage,
+    planned: Move,
+    stage: Stage,
+    is_cancelled: bool,
+    age: i64,
+    has_deletion: bool,
+    repository: Option<RepositoryRow>,
+}
 
 impl From<MoveRow> for StoredMove {
     fn from(
-        MoveRow(id, virtual_storage, planned, stage, is_cancelled, age, has_deletion, repository): MoveRow,
+        MoveRow { id, virtual_storage, planned, stage, is_cancelled, age, has_deletion, repository }: MoveRow,
     ) -> Self {
-        let repository = repository.map(|(relative_path, generation, primary, epoch, up_to_date, assigned)| {
+        let repository = repository.map(|row| {
+            let RepositoryRow { relative_path, generation, primary, epoch, up_to_date, assigned } = row;
             let epoch = epoch.and_then(|raw| Epoch::from_i64(raw).ok());
             let fence = epoch.zip(primary).map(|(epoch, primary)| Fence { epoch, primary });
             MovingRepository { relative_path, generation, fence, up_to_date, assigned }
@@ -99,7 +196,10 @@ impl PlacementStore for PostgresStore {
     }
 
     fn mover_lease<'a>(&'a self, name: &'a SupervisorName) -> Answer<'a, bool> {
-        Box::pin(self.document(StoreOp::Moves, Statement::new(LEASE).text(name.as_str()).bigint(millis(MOVER_LEASE))))
+        let lease = (mover::supervisor.eq(name), mover::at.eq(now()));
+        let take = insert_into(mover::table).values(lease).on_conflict(mover::single).do_update().set(lease);
+        let is_free = mover::supervisor.eq(name).or(abs(age(mover::at)).ge(millis(MOVER_LEASE) * 1_000));
+        self.execute(StoreOp::Moves, methods::FilterDsl::filter(take, is_free))
     }
 
     fn moves_add<'a>(&'a self, of: &'a VirtualStorage, moves: &'a [Move]) -> Answer<'a, ()> {
@@ -183,13 +283,28 @@ impl PlacementStore for PostgresStore {
     }
 
     fn deletions<'a>(&'a self, erasing: Option<(&'a VirtualStorage, &'a [RelativePath])>) -> Answer<'a, Vec<Deletion>> {
-        Box::pin(async move {
-            let op = StoreOp::Placement;
-            let read = match erasing {
-                Some((of, paths)) => Statement::new(ERASURES).text(of.as_str()).text(json(op, paths)?),
-                None => Statement::new(DELETIONS),
-            };
-            Ok(self.document::<Vec<DeletionRow>>(op, read).await?.into_iter().map(Into::into).collect())
-        })
+        let no_primary = None::<&str>.into_sql::<Nullable<Text>>();
+        let mut pending = deletions::table
+            .filter(deletions::done_at.is_null())
+            .order((deletions::erases.desc(), deletions::error.is_null(), deletions::id))
+            .limit(1_000)
+            .select((
+                deletions::id,
+                deletions::repository_id,
+                deletions::virtual_storage,
+                deletions::storage,
+                deletions::relative_path,
+                deletions::replica_path,
+                deletions::erases,
+                deletions::epoch.nullable(),
+                no_primary,
+                deletions::error,
+            ))
+            .into_boxed();
+        if let Some((virtual_storage, paths)) = erasing {
+            let has_path = deletions::virtual_storage.eq(virtual_storage).and(deletions::relative_path.eq_any(paths));
+            pending = pending.filter(deletions::erases.and(has_path));
+        }
+        self.load_into::<DeletionRow, _>(StoreOp::Placement, pending)
     }
 }

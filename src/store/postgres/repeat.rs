@@ -5,9 +5,8 @@
 //! be lost after its commit, so its caller decides: electors repeat a decision under its id, and votes are sent until they
 //! are accepted.
 
-use super::{MARGIN, PostgresOptions, PostgresStore};
-use crate::store::{StoreError, StoreErrorKind, StoreOp, statement::Statement};
-use diesel::{deserialize::FromSqlRow, pg::Pg, sql_types::Untyped};
+use super::{MARGIN, PostgresOptions, PostgresStore, Request, Response};
+use crate::store::{StoreError, StoreErrorKind, StoreOp};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -111,21 +110,18 @@ impl PostgresOptions {
 }
 
 impl PostgresStore {
-    /// Sends a statement and returns its first row. `time_limit` replaces `statement_timeout`. Repetitions do not extend
+    /// Sends a statement. `time_limit` replaces `statement_timeout`. Repetitions do not extend
     /// the time that the operation may take.
-    pub(super) async fn first_within<T>(
+    pub(super) async fn send(
         &self,
         op: StoreOp,
-        statement: &Statement,
+        request: &Request,
         time_limit: Option<Duration>,
-    ) -> Result<Option<T>, StoreError>
-    where
-        T: FromSqlRow<Untyped, Pg>,
-    {
+    ) -> Result<Response, StoreError> {
         let began = Instant::now();
         let attempt = async || {
             let mut connection = self.connection(op).await?;
-            self.first_on(&mut connection, op, statement, time_limit).await
+            self.send_on(&mut connection, op, request, time_limit).await
         };
         let mut answer = attempt().await;
         for _ in 0..REPETITIONS {

@@ -1,6 +1,12 @@
 //! The queue of replicas that need data.
 
-use super::{PostgresStore, json, notifications::write_call};
+use super::{
+    PostgresStore,
+    dsl::age,
+    json,
+    notifications::write_call,
+    schema::{replications as queue, repositories},
+};
 use crate::rules::{
     election::Fence,
     epoch::{Epoch, Generation},
@@ -10,25 +16,20 @@ use crate::store::{
     Answer, ClaimedReplication, ReplicationClaim, ReplicationId, ReplicationResult, ReplicationScan, ReplicationStore,
     ReplicationsFound, StoreOp, UnfinishedCopy,
     election::raw_epoch,
-    replication::{
-        CLAIMS_MAX, RESUMED_MAX, claim_without_reserve, decode_counts, decode_unfinished, millis, shortened,
-    },
+    models::{UnfinishedRow, by_node},
+    replication::{CLAIMS_MAX, RESUMED_MAX, claim_without_reserve, millis, shortened},
     statement::Statement,
 };
+use diesel::{
+    dsl::{count_star, sql},
+    prelude::*,
+};
+use futures_util::TryFutureExt;
 use serde::Deserialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
-
-const COUNT: &str = "SELECT coalesce(json_agg(json_build_array(virtual_storage, target, queued)), '[]')::text AS document \
-                     FROM (SELECT virtual_storage, target, count(*) AS queued FROM replications GROUP BY 1, 2) AS counted";
-
-const UNFINISHED: &str = "\
-SELECT coalesce(json_agg(json_build_array(repository_id, relative_path, virtual_storage, target, tries,
-    (extract(epoch FROM clock_timestamp() - first_try) * 1000)::bigint, error) ORDER BY first_try), '[]')::text AS document
-FROM (SELECT q.*, r.relative_path FROM replications q JOIN repositories r USING (repository_id)
-      WHERE tries > 0 AND first_try IS NOT NULL ORDER BY first_try LIMIT $1) AS oldest";
 
 /// A claimed replica.
 #[derive(Deserialize)]
@@ -145,8 +146,23 @@ impl ReplicationStore for PostgresStore {
     }
 
     fn replications_unfinished(&self, limit: u32) -> Answer<'_, Vec<UnfinishedCopy>> {
-        let (op, list) = (StoreOp::ReplicationsCount, Statement::new(UNFINISHED).bigint(limit.into()));
-        Box::pin(async move { decode_unfinished(op, &self.answer(op, list).await?) })
+        let oldest = queue::table
+            .inner_join(repositories::table)
+            // A literal, for the partial index.
+            .filter(queue::tries.gt(sql("0")).and(queue::first_try.is_not_null()))
+            .order(queue::first_try)
+            .limit(limit.into())
+            .select((
+                queue::repository_id,
+                repositories::relative_path,
+                queue::virtual_storage,
+                queue::target,
+                queue::tries,
+                age(queue::first_try.assume_not_null()),
+                queue::error,
+            ));
+        let rows = self.load(StoreOp::ReplicationsCount, oldest);
+        Box::pin(async { Ok(rows.await?.into_iter().filter_map(UnfinishedRow::read).collect()) })
     }
 
     fn replications_renew<'a>(
@@ -196,7 +212,8 @@ impl ReplicationStore for PostgresStore {
     }
 
     fn replications_count(&self) -> Answer<'_, BTreeMap<NodeId, u64>> {
-        let op = StoreOp::ReplicationsCount;
-        Box::pin(async move { decode_counts(op, &self.answer(op, Statement::new(COUNT)).await?) })
+        let groups = queue::table.group_by((queue::virtual_storage, queue::target));
+        let counts = groups.select((queue::virtual_storage, queue::target, count_star()));
+        Box::pin(self.load(StoreOp::ReplicationsCount, counts).map_ok(by_node))
     }
 }

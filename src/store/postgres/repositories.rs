@@ -9,9 +9,9 @@ use crate::rules::{
 use crate::store::{
     Acknowledged, Answer, AppliedWrite, Copies, Created, Deleted, NewRepository, Outcome, ReplicationStore,
     RepositoryPage, RepositoryStore, StorageChange, StoreOp, WriteResult,
-    listing::PageDoc,
     outcome::{Done, outcome, outcomes},
     placement::PlacementStore,
+    rows::PageDoc,
     statement::Statement,
 };
 use std::collections::BTreeSet;

@@ -1,10 +1,7 @@
 //! Finds the rights that the database's role lacks. Runs only after the server has refused an operation.
 
-use super::{MARGIN, PostgresOptions, connection::Connection, read};
-use crate::store::{
-    StoreError, StoreErrorKind, rows,
-    statement::{Document, Statement},
-};
+use super::{MARGIN, PostgresOptions, connection::Connection};
+use crate::store::{StoreError, StoreErrorKind, rows, statement::Statement};
 use tokio_postgres::error::SqlState;
 
 /// The statements that grant the missing rights: to read and write, to create, and to change objects of other roles.
@@ -84,11 +81,11 @@ pub(super) async fn explain(
         return error;
     }
     let missing = Statement::new(MISSING).optional_text(connection.schema.0.as_deref());
-    let asked = connection.ask(error.op(), &missing, options, None);
-    let Ok(Ok(row)) = tokio::time::timeout(options.statement_timeout.saturating_add(MARGIN), asked).await else {
+    let asked = connection.document(error.op(), &missing, options);
+    let Ok(Ok(Some(document))) = tokio::time::timeout(options.statement_timeout.saturating_add(MARGIN), asked).await
+    else {
         return error;
     };
-    let document = read::<Document>(error.op(), row).ok().flatten().and_then(|row| row.document).unwrap_or_default();
     let Ok([data, create, own]) = rows::decode::<[Vec<String>; 3]>(error.op(), &document) else { return error };
     let statements = match refused {
         Refused::Migration => [create, own].concat(),

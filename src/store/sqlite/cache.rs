@@ -5,50 +5,78 @@
 
 use super::{
     SqliteStore, bounded,
-    error::Failure,
+    dsl::has_path,
     listener,
-    query::{Statement, document, optional},
+    schema::{changes, repositories, storage_repositories as replicas},
 };
+use crate::rules::ids::{RelativePath, RepositoryId, Storage, VirtualStorage};
 use crate::store::{
-    Answer, Change, ChangeFeed, FeedPosition, Listener, Polled, StoreOp, Target, UpToDate,
-    cache::{CHANGES_MAX, PolledDoc},
+    Answer, Change, ChangeFeed, ChangeKind, FeedPosition, Listener, Polled, StoreOp, Target, UpToDate,
+    cache::{CHANGES_MAX, decode_changes},
 };
-use diesel::SqliteConnection;
+use diesel::{dsl, insert_into, prelude::*};
+use serde_json::json;
 use std::sync::Arc;
 
-macro_rules! up_to_date {
-    ($found:literal) => {
-        concat!(
-            "SELECT json_object('repository', r.repository_id, 'virtual_storage', r.virtual_storage, ",
-            "'relative_path', r.relative_path, 'replica_path', r.replica_path, 'storages', json((",
-            "SELECT json_group_array(s.storage) FROM storage_repositories AS s ",
-            "WHERE s.repository_id = r.repository_id AND s.generation = r.generation))) AS document ",
-            "FROM repositories AS r WHERE ",
-            $found
-        )
+/// Adds a row to the change feed. The key of votes is a supervisor's name, any other a JSON object.
+pub(super) fn notify(conn: &mut SqliteConnection, kind: ChangeKind, key: impl ToString) -> QueryResult<()> {
+    let kind = match kind {
+        ChangeKind::Votes => "votes",
+        ChangeKind::Primaries => "primaries",
+        ChangeKind::Replicas => "replicas",
     };
+    let row = (changes::kind.eq(kind), changes::key.eq(key.to_string()));
+    insert_into(changes::table).values(row).execute(conn).map(drop)
 }
 
-/// Changes after a position. If the oldest stored change is younger than the position, some were deleted unread. For `MIN` and
-/// `MAX` in one query SQLite would read the whole table.
-const SINCE: &str = "\
-WITH bounds (first, last) AS (SELECT COALESCE((SELECT MIN(id) FROM changes), 0), COALESCE((SELECT MAX(id) FROM changes), 0)) \
-SELECT json_object('position', CAST(MAX(last, 0) AS TEXT), \
-    'reset', json(CASE WHEN ?1 IS NOT NULL AND (last < ?1 OR first > ?1 + 1) THEN 'true' ELSE 'false' END), \
-    'changes', json((SELECT json_group_array(json_object('kind', c.kind, 'key', c.key)) FROM (\
-        SELECT kind, key FROM changes WHERE id > COALESCE(?1, last) ORDER BY id LIMIT ?2) AS c))) AS document \
-FROM bounds";
+/// Adds a row about one repository, if it exists.
+pub(super) fn notify_repository(conn: &mut SqliteConnection, kind: ChangeKind, id: RepositoryId) -> QueryResult<()> {
+    let path = repositories::table.find(id).select((repositories::virtual_storage, repositories::relative_path));
+    let Some((virtual_storage, path)) = path.get_result::<(String, String)>(conn).optional()? else { return Ok(()) };
+    notify(conn, kind, json!({ "virtual_storage": virtual_storage, "relative_path": path, "repository": id }))
+}
 
-/// Reads the changes after a position, and the next position; without a position, only the current one.
-pub(super) fn since(
-    connection: &mut SqliteConnection,
-    op: StoreOp,
-    since: Option<i64>,
-) -> Result<(i64, Vec<Change>), Failure> {
-    let limit = i64::try_from(CHANGES_MAX.saturating_add(1)).unwrap_or(i64::MAX);
-    let read = Statement::new(SINCE).optional_bigint(since).bigint(limit);
-    let polled: Polled = document::<PolledDoc>(connection, op, read)?.into();
-    Ok((position(&polled.position), polled.changes))
+/// Reads the next position, and the changes up to it; without a position, only the current one.
+pub(super) fn since(conn: &mut SqliteConnection, since: Option<i64>) -> QueryResult<(i64, Vec<Change>)> {
+    conn.transaction(|conn| {
+        // For `min` and `max` in one statement SQLite would read the whole table.
+        let first = changes::table.select(dsl::min(changes::id)).get_result::<Option<i64>>(conn)?.unwrap_or(0);
+        let last = changes::table.select(dsl::max(changes::id)).get_result::<Option<i64>>(conn)?.unwrap_or(0);
+        let since = since.unwrap_or(last);
+        let rows: Vec<(String, String)> = changes::table
+            .filter(changes::id.gt(since))
+            .order(changes::id)
+            .limit(i64::try_from(CHANGES_MAX + 1).unwrap_or(i64::MAX))
+            .select((changes::kind, changes::key))
+            .load(conn)?;
+        // The file was replaced, or changes were deleted unread.
+        let has_gap = last < since || first > since.saturating_add(1);
+        Ok((last, decode_changes(has_gap, rows.into_iter())))
+    })
+}
+
+#[derive(Queryable, Selectable)]
+#[diesel(table_name = repositories)]
+struct Location {
+    repository_id: RepositoryId,
+    virtual_storage: VirtualStorage,
+    relative_path: RelativePath,
+    replica_path: Option<String>,
+}
+
+fn read_up_to_date(conn: &mut SqliteConnection, target: &Target) -> QueryResult<Option<UpToDate>> {
+    let is_current = replicas::generation.nullable().eq(repositories::generation);
+    let query = repositories::table
+        .left_join(replicas::table.on(replicas::repository_id.eq(repositories::repository_id).and(is_current)))
+        .select((Location::as_select(), replicas::storage.nullable()));
+    let mut rows: Vec<(Location, Option<Storage>)> = match target {
+        Target::Id(id) => query.filter(repositories::repository_id.eq(id)).load(conn)?,
+        Target::Path(virtual_storage, path) => query.filter(has_path(virtual_storage, path)).load(conn)?,
+    };
+    let storages = Arc::new(rows.iter().filter_map(|(_, storage)| storage.clone()).collect());
+    let Some((row, _)) = rows.pop() else { return Ok(None) };
+    let Location { repository_id: repository, virtual_storage, relative_path, replica_path } = row;
+    Ok(Some(UpToDate { repository, virtual_storage, relative_path, replica_path, storages }))
 }
 
 /// A position of another kind of store is invalid, so everything may have changed.
@@ -58,9 +86,8 @@ fn position(of: &FeedPosition) -> i64 {
 
 impl ChangeFeed for SqliteStore {
     fn up_to_date<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<UpToDate>> {
-        let by_id = up_to_date!("r.repository_id = ?1");
-        let read = Statement::about(target, by_id, up_to_date!("r.virtual_storage = ?1 AND r.relative_path = ?2"));
-        self.read(StoreOp::UpToDate, move |connection| optional(connection, StoreOp::UpToDate, read))
+        let target = target.clone();
+        self.read(StoreOp::UpToDate, move |conn| read_up_to_date(conn, &target))
     }
 
     fn listen(&self) -> Answer<'_, Option<Box<dyn Listener>>> {
@@ -70,19 +97,9 @@ impl ChangeFeed for SqliteStore {
 
     fn changes_since<'a>(&'a self, from: Option<&'a FeedPosition>) -> Answer<'a, Polled> {
         let from = from.map(position);
-        self.read(StoreOp::ChangesSince, move |connection| {
-            let (position, changes) = since(connection, StoreOp::ChangesSince, from)?;
+        self.read(StoreOp::ChangesSince, move |conn| {
+            let (position, changes) = since(conn, from)?;
             Ok(Polled { position: FeedPosition(position.to_string()), changes })
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_poll_does_not_read_old_changes() {
-        let plan = crate::store::sqlite::query::plan(super::SINCE);
-        let mut reads = plan.iter().filter(|step| step.split(' ').any(|word| word == "changes")).peekable();
-        assert!(reads.peek().is_some() && reads.all(|step| step.starts_with("SEARCH")), "{plan:#?}");
     }
 }

@@ -4,146 +4,113 @@
 //! Deletion marks are in none of them: repositories that have one, or had one at the position, count as changed.
 
 use super::{
-    SqliteStore,
-    error::Failure,
-    query::{Statement, active_mark, document, encode, now, truth},
+    dsl::{IsMark, JobRepository, glob, has_path, ifnull, list, now},
+    listing::{RawRepository, listed, with_hosts},
     repositories::create,
-};
-use crate::{
-    rules::{ids::RepositoryId, inspection::RepositoryGroup},
-    store::{
-        AddedRepository, Answer, ChangedRepositories, Created, FeedPosition, ListedRepository, NewRepository, Outcome,
-        RepositoryPage, RepositorySearch, StoreOp,
-        catalog::{ChangedDoc, GroupRow, pattern},
-        listing::PageDoc,
+    schema::{
+        changes, primary_changes, replication_queue, repositories, sqlite_sequence, storage_repositories as replicas,
     },
 };
-use diesel::SqliteConnection;
-use std::collections::BTreeSet;
+use crate::rules::{
+    ids::{RepositoryId, Storage},
+    inspection::{RepositoryGroup, RepositoryState},
+};
+use crate::store::{
+    AddedRepository, ChangedRepositories, Created, FeedPosition, ListedRepository, NewRepository, Outcome,
+    RepositorySearch, catalog::pattern, models::page_size,
+};
+use diesel::{dsl, prelude::*};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The feed keeps an hour.
-const CHANGED: &str = concat!(
-    "WITH marked AS MATERIALIZED (SELECT DISTINCT json_extract(job, '$.repository_id') AS id FROM replication_queue WHERE ",
-    active_mark!(),
-    "), told AS MATERIALIZED (SELECT key FROM changes WHERE id > ?1 ->> 'change' AND kind = 'replicas'), ",
-    "now(position) AS (SELECT json_object('change', COALESCE((SELECT seq FROM sqlite_sequence WHERE name = 'changes'), 0), ",
-    "'epoch', COALESCE((SELECT MAX(epoch) FROM primary_changes), 0), ",
-    "'highest', COALESCE((SELECT MAX(repository_id) FROM repositories), 0), ",
-    "'at', ",
-    now!(),
-    ", 'marked', json((SELECT json_group_array(id) FROM marked)))) ",
-    "SELECT json_array(position, json_object('everything', ",
-    truth!(
-        "?1 ->> 'at' IS NULL OR position ->> 'at' - (?1 ->> 'at') NOT BETWEEN 0 AND 3000000 ",
-        "OR position ->> 'change' < (?1 ->> 'change') ",
-        "OR EXISTS (SELECT 1 FROM told WHERE key ->> 'repository' IS NULL)"
-    ),
-    ", 'ids', json((SELECT json_group_array(DISTINCT id) FROM (SELECT key ->> 'repository' AS id FROM told ",
-    "UNION ALL SELECT repository_id FROM primary_changes WHERE epoch > ?1 ->> 'epoch' ",
-    "UNION ALL SELECT repository_id FROM repositories WHERE repository_id > ?1 ->> 'highest' ",
-    "UNION ALL SELECT id FROM marked UNION ALL SELECT value FROM json_each(?1, '$.marked')) WHERE id IS NOT NULL)))) ",
-    "AS document FROM now"
-);
+/// Milliseconds for which a position is valid. The change feed keeps an hour.
+const POSITION_TTL: i64 = 50 * 60_000;
 
-macro_rules! groups {
-    ($chosen:literal) => {
-        concat!(
-            "WITH marked AS MATERIALIZED (SELECT json_extract(job, '$.repository_id') AS repository_id, ",
-            "json_extract(job, '$.target_node_storage') AS storage FROM replication_queue WHERE ",
-            active_mark!(),
-            "), chosen AS MATERIALIZED (",
-            $chosen,
-            "), each_one AS (SELECT c.*, (SELECT group_concat(storage, char(31)) FROM (SELECT storage FROM storage_repositories ",
-            "WHERE repository_id = c.repository_id AND generation IS c.generation ",
-            "AND (repository_id, storage) NOT IN (SELECT repository_id, storage FROM marked) ORDER BY storage)) AS up_to_date, ",
-            "(SELECT group_concat(storage, char(31)) FROM (SELECT storage FROM storage_repositories ",
-            "WHERE repository_id = c.repository_id AND (generation IS NOT c.generation ",
-            "OR (repository_id, storage) IN (SELECT repository_id, storage FROM marked)) ORDER BY storage)) AS others, ",
-            "CASE WHEN c.repository_id IN (SELECT repository_id FROM marked) THEN (SELECT group_concat(storage, char(31)) ",
-            "FROM marked WHERE repository_id = c.repository_id) END AS marks, ",
-            "(SELECT group_concat(storage, char(31)) FROM (SELECT storage FROM repository_assignments ",
-            "WHERE repository_id = c.repository_id ORDER BY storage)) AS assigned FROM chosen AS c) ",
-            "SELECT json_group_array(json(document)) AS document FROM (SELECT json_array(virtual_storage, \"primary\", up_to_date, ",
-            "others, marks, assigned, json(json_group_array(repository_id))) AS document FROM each_one ",
-            "GROUP BY virtual_storage, \"primary\", up_to_date, others, marks, assigned)"
-        )
+#[derive(Serialize, Deserialize)]
+pub(super) struct Position {
+    at: i64,
+    change: i64,
+    epoch: i64,
+    highest: RepositoryId,
+    marked: Vec<RepositoryId>,
+}
+
+pub(super) fn changed(conn: &mut SqliteConnection, since: Option<Position>) -> QueryResult<ChangedRepositories> {
+    let last_change = sqlite_sequence::table.find("changes").select(sqlite_sequence::seq);
+    let marks = replication_queue::table.filter(IsMark.and(JobRepository.is_not_null()));
+    let current = Position {
+        at: now(conn)?,
+        change: last_change.get_result(conn).optional()?.unwrap_or(0),
+        epoch: primary_changes::table.select(ifnull(dsl::max(primary_changes::epoch), 0)).get_result(conn)?,
+        highest: repositories::table.select(ifnull(dsl::max(repositories::repository_id), 0)).get_result(conn)?,
+        marked: marks.select(JobRepository).distinct().load(conn)?,
     };
-}
-const GROUPS: &str = groups!(
-    "SELECT repository_id, virtual_storage, \"primary\", generation FROM repositories \
-     WHERE repository_id IN (SELECT value FROM json_each(?1))"
-);
-const GROUPS_AFTER: &str = groups!(
-    "SELECT repository_id, virtual_storage, \"primary\", generation FROM repositories \
-     WHERE repository_id > ?1 ORDER BY repository_id LIMIT ?2"
-);
+    let position = FeedPosition(json!(current).to_string());
+    let since = since.filter(|since| (0..=POSITION_TTL).contains(&current.at.saturating_sub(since.at)));
+    let Some(since) = since.filter(|since| since.change <= current.change) else {
+        return Ok(ChangedRepositories::new(position, None));
+    };
 
-/// Without `?5` all repositories are searched.
-const SEARCH: &str = "\
-SELECT json_object('repositories', json_group_array(json_array(repository_id, relative_path, generation, \"primary\", \
-    primary_epoch, json((SELECT json_group_array(json_array(s.storage, s.generation)) \
-        FROM storage_repositories AS s WHERE s.repository_id = page.repository_id))) ORDER BY relative_path)) AS document \
-FROM (SELECT * FROM repositories WHERE virtual_storage = ?1 AND relative_path > ?2 AND relative_path GLOB ?4 \
-    AND (?5 IS NULL OR repository_id IN (SELECT value FROM json_each(?5))) ORDER BY relative_path LIMIT ?3) AS page";
-
-impl SqliteStore {
-    pub(super) fn changed_repositories(&self, since: Option<&FeedPosition>) -> Answer<'_, Option<ChangedRepositories>> {
-        let read = Statement::new(CHANGED).text(since.map_or("{}", |position| position.0.as_str()));
-        let op = StoreOp::RepositoryStates;
-        self.read(op, move |connection| {
-            let (position, changed): (String, ChangedDoc) = document(connection, op, read)?;
-            Ok(Some(changed.at(position)))
-        })
+    // A notice without a repository is about all of them.
+    let repository = |key: &String| serde_json::from_str::<Value>(key).ok()?.get("repository")?.as_i64();
+    let notices = changes::table.filter(changes::id.gt(since.change).and(changes::kind.eq("replicas")));
+    let keys: Vec<String> = notices.select(changes::key).load(conn)?;
+    let mut ids: Option<BTreeSet<_>> = keys.iter().map(|key| repository(key).map(RepositoryId)).collect();
+    if let Some(ids) = &mut ids {
+        let elected = primary_changes::table.filter(primary_changes::epoch.gt(since.epoch));
+        ids.extend(elected.select(primary_changes::repository_id).load::<RepositoryId>(conn)?);
+        let created = repositories::table.filter(repositories::repository_id.gt(since.highest));
+        ids.extend(created.select(repositories::repository_id).load::<RepositoryId>(conn)?);
+        ids.extend(since.marked.into_iter().chain(current.marked));
     }
-
-    pub(super) fn groups_of(&self, of: &BTreeSet<RepositoryId>) -> Answer<'_, Vec<RepositoryGroup>> {
-        let (op, of) = (StoreOp::RepositoryStates, of.clone());
-        self.read(op, move |connection| groups(connection, Statement::new(GROUPS).text(encode(op, &of)?)))
-    }
-
-    pub(super) fn groups_after(&self, after: Option<RepositoryId>, limit: u32) -> Answer<'_, Vec<RepositoryGroup>> {
-        let read = Statement::new(GROUPS_AFTER).bigint(after.map_or(i64::MIN, |after| after.0)).bigint(limit.into());
-        self.read(StoreOp::RepositoryStates, move |connection| groups(connection, read))
-    }
-
-    pub(super) fn search(&self, search: &RepositorySearch) -> Answer<'_, Option<Vec<ListedRepository>>> {
-        let (op, search) = (StoreOp::RepositoriesSearch, search.clone());
-        self.read(op, move |connection| {
-            let among = search.among.as_ref().map(|among| encode(op, among)).transpose()?;
-            let read = Statement::new(SEARCH)
-                .text(search.virtual_storage.as_str())
-                .text(search.after.as_ref().map_or("", |after| after.as_str()))
-                .bigint(i64::from(search.limit.clamp(1, 1_000)))
-                .text(pattern(search.pattern.as_deref().unwrap_or("*"), ["*", "?"], &['[']))
-                .optional_text(among);
-            let page: PageDoc = document(connection, op, read)?;
-            Ok(Some(RepositoryPage::from(page).repositories))
-        })
-    }
-
-    pub(super) fn add_repositories(&self, new: &[NewRepository]) -> Answer<'_, Option<Outcome<Vec<AddedRepository>>>> {
-        let new = new.to_vec();
-        self.write(StoreOp::RepositoriesAdd, move |connection| {
-            let added = new.iter().map(|one| add(connection, one)).collect::<Result<Vec<_>, Failure>>()?;
-            Ok(Some(Outcome::Done(added)))
-        })
-    }
+    Ok(ChangedRepositories::new(position, ids))
 }
 
-fn groups(connection: &mut SqliteConnection, read: Statement) -> Result<Vec<RepositoryGroup>, Failure> {
-    let groups: Vec<GroupRow> = document(connection, StoreOp::RepositoryStates, read)?;
-    Ok(groups.into_iter().filter_map(GroupRow::read).collect())
+/// Groups repositories by their state. Skips invalid names: no node has them.
+pub(super) fn groups(conn: &mut SqliteConnection, rows: Vec<RawRepository>) -> QueryResult<Vec<RepositoryGroup>> {
+    let mut groups = BTreeMap::<_, Vec<RepositoryId>>::new();
+    for (row, hosts) in with_hosts(conn, rows)? {
+        let (mut up_to_date, mut others) = (Vec::new(), Vec::new());
+        for (storage, generation) in hosts.replicas {
+            let is_current = Some(generation) == row.generation && !hosts.marked.contains(&storage);
+            if is_current { up_to_date.push(storage) } else { others.push(storage) }
+        }
+        let state = (row.virtual_storage, row.primary, [up_to_date, others, hosts.marked, hosts.assigned]);
+        groups.entry(state).or_default().push(row.repository_id);
+    }
+    let parse = |names: Vec<String>| names.into_iter().flat_map(Storage::new).collect::<BTreeSet<_>>();
+    let groups = groups.into_iter().filter_map(|((virtual_storage, primary, storages), ids)| {
+        let [up_to_date, others, marked, assigned] = storages.map(parse);
+        let primary = primary.and_then(|name| name.parse().ok());
+        let state = RepositoryState::new(virtual_storage.parse().ok()?, primary, up_to_date, others);
+        Some(RepositoryGroup::new(state.with_assignments(assigned, marked), ids))
+    });
+    Ok(groups.collect())
+}
+
+pub(super) fn search(conn: &mut SqliteConnection, search: &RepositorySearch) -> QueryResult<Vec<ListedRepository>> {
+    let mut query = RawRepository::query()
+        .filter(repositories::virtual_storage.eq(&search.virtual_storage))
+        .filter(repositories::relative_path.gt(search.after.as_ref().map_or("", |after| after.as_str())))
+        .into_boxed();
+    if let Some(wanted) = &search.pattern {
+        query = query.filter(glob(pattern(wanted, ["*", "?"], &['[']), repositories::relative_path));
+    }
+    if let Some(among) = &search.among {
+        query = query.filter(repositories::repository_id.eq_any(list(among)));
+    }
+    let rows = query.order(repositories::relative_path).limit(page_size(search.limit)).load(conn)?;
+    listed(conn, rows)
 }
 
 /// Creates a repository, or returns the one with its path.
-fn add(connection: &mut SqliteConnection, new: &NewRepository) -> Result<AddedRepository, Failure> {
-    if let Outcome::Done(Created { repository, epoch }) = create(connection, new)? {
+pub(super) fn add(conn: &mut SqliteConnection, new: &NewRepository) -> QueryResult<AddedRepository> {
+    if let Outcome::Done(Created { repository, epoch }) = create(conn, new)? {
         return Ok(AddedRepository::Created { repository, epoch });
     }
-    let read = "SELECT json_array(repository_id, json((SELECT json_group_array(storage) FROM storage_repositories AS s \
-                WHERE s.repository_id = r.repository_id))) AS document FROM repositories AS r \
-                WHERE virtual_storage = ?1 AND relative_path = ?2";
-    let read = Statement::new(read).text(new.virtual_storage.as_str()).text(new.relative_path.as_str());
-    let (repository, replicas) = document(connection, StoreOp::RepositoriesAdd, read)?;
-    Ok(AddedRepository::Known { repository, replicas })
+    let known = repositories::table.filter(has_path(&new.virtual_storage, &new.relative_path));
+    let repository: RepositoryId = known.select(repositories::repository_id).get_result(conn)?;
+    let held = replicas::table.filter(replicas::repository_id.eq(repository)).select(replicas::storage);
+    Ok(AddedRepository::Known { repository, replicas: held.load::<Storage>(conn)?.into_iter().collect() })
 }

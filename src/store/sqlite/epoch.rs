@@ -2,125 +2,116 @@
 
 use super::{
     SqliteStore,
-    error::Failure,
-    listing,
-    query::{Notice, Statement, document, encode, execute, notify, now, optional},
+    cache::notify,
+    dsl::{ExecuteCached, Now, ifnull, list, now},
+    error::bad_row,
+    listing::{RawRepository, listed},
     replication::lose_claims,
-    repository::{admitted, save, set_primary},
+    repository::{load, save, set_primary},
+    schema::{counters, epoch_logs, eras, repositories, sqlite_sequence, storage_repositories as replicas},
 };
 use crate::{
     rules::{
-        epoch::{Epoch, Era, forgotten::Forgotten, log::EpochLog},
-        ids::{EpochLogId, NodeId, RepositoryId},
+        epoch::{Epoch, Era, Given, forgotten::Forgotten, log::EpochLog},
+        ids::{NodeId, RepositoryId},
         sidecar::Inventory,
     },
     store::{
-        Answer, EpochLogChange, EpochLogStore, LOST_AT_ONCE, ListedRepository, LostReplicas, StoreOp,
-        commit_rules::Precondition,
-        epoch::documents::{Recorded, records},
+        Answer, ChangeKind, EpochLogChange, EpochLogStore, LOST_AT_ONCE, ListedRepository, LostReplicas, StoreOp,
+        models::logs_by_node,
     },
 };
-use diesel::SqliteConnection;
+use diesel::{dsl, insert_into, prelude::*, update};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The era in force and the last epoch number issued. A copied file looks like the original: SQLite has no timelines.
-pub(super) const GIVEN: &str = "SELECT json_object('era', COALESCE((SELECT MAX(era) FROM eras), 1), 'number', value) \
-                                AS document FROM counters WHERE name = 'primary_epochs'";
+/// 2026-01-01 in minutes since 1970. A new era is at least the number of minutes since then.
+const ERAS_BEGIN: i64 = 29_453_760;
+pub(super) const EPOCH_COUNTER: &str = "primary_epochs";
 
-/// The counter has no row before the first repository. The aggregate then yields one without a `rowid`.
-const SKIP_IDS: &str = "INSERT OR REPLACE INTO sqlite_sequence (rowid, name, seq) \
-                        SELECT MAX(rowid), 'repositories', max(?1, COALESCE(MAX(seq), 0)) FROM sqlite_sequence \
-                        WHERE name = 'repositories'";
+/// Before the first start no era is stored; it will be 1.
+pub(super) fn current_era(conn: &mut SqliteConnection) -> QueryResult<Era> {
+    eras::table.select(ifnull(dsl::max(eras::era), 1)).get_result(conn).map(Era)
+}
+
+/// The era in force and the last epoch number issued. A copied file looks like the original: SQLite has no timelines.
+pub(super) fn given(conn: &mut SqliteConnection) -> QueryResult<Given> {
+    let number = counters::table.find(EPOCH_COUNTER).select(counters::value).get_result(conn)?;
+    Ok(Given { era: current_era(conn)?, number })
+}
+
+/// Returns the new value.
+pub(super) fn raise_counter(conn: &mut SqliteConnection, name: &str, by: i64) -> QueryResult<i64> {
+    update(counters::table.find(name)).set(counters::value.eq(counters::value + by)).execute_cached(conn)?;
+    counters::table.find(name).select(counters::value).get_result(conn)
+}
+
+/// Issues the next epoch of the current era, from one counter for the whole cluster.
+pub(super) fn next_epoch(conn: &mut SqliteConnection) -> QueryResult<Epoch> {
+    Epoch::new(current_era(conn)?, raise_counter(conn, EPOCH_COUNTER, 1)?).map_err(bad_row)
+}
 
 /// Starts a new era if the current one is still `seen`. Returns the era in force.
 pub(super) fn raise_era(
-    connection: &mut SqliteConnection,
+    conn: &mut SqliteConnection,
     seen: Era,
     reported: Option<Epoch>,
     why: &str,
-) -> Result<Era, Failure> {
-    let insert = Statement::new(concat!(
-        "INSERT INTO eras (era, since, reason) SELECT max(?1 + 1, ?2 + 1, ",
-        now!(),
-        " / 60000 - unixepoch('2026-01-01') / 60), ",
-        now!(),
-        ", ?3 WHERE COALESCE((SELECT MAX(era) FROM eras), 1) = ?1"
-    ));
-    let insert = insert.bigint(seen.0).bigint(reported.map_or(0, |reported| reported.era().0)).text(why);
-    if execute(connection, insert)? > 0 {
-        notify(connection, Notice::Primaries, "{}".to_owned())?;
+) -> QueryResult<Era> {
+    if current_era(conn)? == seen {
+        let now = now(conn)?;
+        let highest = reported.map_or(seen, |reported| reported.era().max(seen));
+        let era = eras::era.eq((highest.0 + 1).max(now / 60_000 - ERAS_BEGIN));
+        insert_into(eras::table).values((era, eras::since.eq(now), eras::reason.eq(why))).execute(conn)?;
+        notify(conn, ChangeKind::Primaries, "{}")?;
     }
-    let read = "SELECT CAST(COALESCE(MAX(era), 1) AS TEXT) AS document FROM eras";
-    document(connection, StoreOp::EraRaise, Statement::new(read))
+    current_era(conn)
 }
 
-fn read_logs(connection: &mut SqliteConnection) -> Result<BTreeMap<NodeId, EpochLog>, Failure> {
-    let op = StoreOp::EpochLogs;
-    let read = "SELECT json_group_array(json_object('virtual_storage', virtual_storage, 'storage', storage, 'log', log, \
-                'highest', highest)) AS document FROM epoch_logs";
-    let found: Vec<Recorded> = document(connection, op, Statement::new(read))?;
-    Ok(records(op, found)?)
+fn read_logs(conn: &mut SqliteConnection) -> QueryResult<BTreeMap<NodeId, EpochLog>> {
+    let columns = (epoch_logs::table.primary_key(), epoch_logs::log, epoch_logs::highest);
+    epoch_logs::table.select(columns).load(conn).map(logs_by_node)
 }
 
-/// A statement about one node's log; node and log are its first four parameters.
-fn about(sql: &'static str, node: &NodeId, log: Option<&EpochLog>) -> Statement {
-    Statement::new(sql)
-        .node(node)
-        .optional_text(log.and_then(|log| log.id.as_ref()).map(EpochLogId::as_str))
-        .optional_bigint(log.and_then(|log| log.highest).map(Epoch::to_i64))
-}
-
-fn record(connection: &mut SqliteConnection, change: &EpochLogChange) -> Result<(), Failure> {
+fn record(conn: &mut SqliteConnection, change: &EpochLogChange) -> QueryResult<()> {
     let EpochLogChange { node, seen, log } = change;
-    let statement = match seen {
-        None => about(
-            "INSERT INTO epoch_logs (virtual_storage, storage, log, highest) VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO NOTHING",
-            node,
-            Some(log),
-        ),
-        Some(seen) => about(
-            "UPDATE epoch_logs SET log = ?5, highest = ?6, recorded_at = CAST(unixepoch('subsec') * 1000 AS INTEGER) \
-             WHERE virtual_storage = ?1 AND storage = ?2 AND log IS ?3 AND highest IS ?4",
-            node,
-            Some(seen),
-        )
-        .optional_text(log.id.as_ref().map(EpochLogId::as_str))
-        .optional_bigint(log.highest.map(Epoch::to_i64)),
+    let values = (epoch_logs::log.eq(&log.id), epoch_logs::highest.eq(log.highest), epoch_logs::recorded_at.eq(Now));
+    let Some(seen) = seen else {
+        let key = (epoch_logs::virtual_storage.eq(&node.virtual_storage), epoch_logs::storage.eq(&node.storage));
+        return insert_into(epoch_logs::table).values((key, values)).on_conflict_do_nothing().execute(conn).map(drop);
     };
-    execute(connection, statement)?;
-    Ok(())
+    let row = epoch_logs::table.find((&node.virtual_storage, &node.storage));
+    let is_unchanged = epoch_logs::log.is(&seen.id).and(epoch_logs::highest.is(seen.highest));
+    update(row.filter(is_unchanged)).set(values).execute_cached(conn).map(drop)
 }
 
-fn mark_lost(connection: &mut SqliteConnection, node: &NodeId, after: RepositoryId) -> Result<LostReplicas, Failure> {
-    let op = StoreOp::ReplicasLose;
-    let next = "SELECT json_group_array(repository_id) AS document FROM (SELECT repository_id FROM storage_repositories \
-                WHERE repository_id > ?1 AND storage = ?2 AND virtual_storage = ?3 AND generation >= 0 \
-                ORDER BY repository_id LIMIT ?4)";
-    let next = Statement::new(next).bigint(after.0).text(node.storage.as_str()).text(node.virtual_storage.as_str());
-    let ids: Vec<RepositoryId> = document(connection, op, next.bigint(i64::from(LOST_AT_ONCE)))?;
+fn mark_lost(conn: &mut SqliteConnection, node: &NodeId, after: RepositoryId) -> QueryResult<LostReplicas> {
+    let ids: Vec<RepositoryId> = replicas::table
+        .filter(replicas::repository_id.gt(after).and(replicas::generation.ge(0)))
+        .filter(replicas::storage.eq(&node.storage).and(replicas::virtual_storage.eq(&node.virtual_storage)))
+        .order(replicas::repository_id)
+        .limit(LOST_AT_ONCE.into())
+        .select(replicas::repository_id)
+        .load(conn)?;
     let Some(last) = ids.last().copied() else { return Ok(LostReplicas { replicas: 0, next: None }) };
-    let mark_lost = "UPDATE storage_repositories SET generation = -1 - generation \
-                WHERE storage = ?1 AND repository_id IN (SELECT value FROM json_each(?2))";
-    let lost = execute(connection, Statement::new(mark_lost).text(node.storage.as_str()).text(encode(op, &ids)?))?;
-    let key = encode(op, &serde_json::json!({ "virtual_storage": node.virtual_storage }))?;
-    notify(connection, Notice::Replicas, key.clone())?;
-    notify(connection, Notice::Primaries, key)?;
+    let lost = update(replicas::table)
+        .filter(replicas::storage.eq(&node.storage).and(replicas::repository_id.eq_any(list(ids))))
+        .set(replicas::generation.eq(replicas::generation * -1 - 1))
+        .execute(conn)?;
+    let key = json!({ "virtual_storage": node.virtual_storage });
+    notify(conn, ChangeKind::Replicas, &key)?;
+    notify(conn, ChangeKind::Primaries, key)?;
     Ok(LostReplicas { replicas: u64::try_from(lost).unwrap_or(u64::MAX), next: Some(last) })
 }
 
 /// Takes over what one repository has forgotten. Returns whether that changed it.
-fn record_forgotten(
-    connection: &mut SqliteConnection,
-    id: RepositoryId,
-    forgotten: &Forgotten,
-) -> Result<bool, Failure> {
-    let op = StoreOp::ForgottenRecord;
-    let Ok(before) = admitted::<()>(connection, op, id, &Precondition::Nothing)? else { return Ok(false) };
+fn record_forgotten(conn: &mut SqliteConnection, id: RepositoryId, forgotten: &Forgotten) -> QueryResult<bool> {
+    let Some(before) = load(conn, id)? else { return Ok(false) };
     let mut after = before.clone();
     let elected = after.record_forgotten(forgotten);
-    save(connection, op, id, &before, &after)?;
+    save(conn, id, &before, &after)?;
     if let Some(primary) = &elected {
-        set_primary(connection, op, id, (before.primary.as_ref(), primary.as_ref()), None)?;
+        set_primary(conn, id, (before.primary.as_ref(), primary.as_ref()), None)?;
     }
     Ok(elected.is_some() || before != after)
 }
@@ -132,18 +123,20 @@ impl EpochLogStore for SqliteStore {
 
     fn epoch_logs_record<'a>(&'a self, changes: &'a [EpochLogChange]) -> Answer<'a, BTreeMap<NodeId, EpochLog>> {
         let changes = changes.to_vec();
-        self.write(StoreOp::EpochLogsRecord, move |connection| {
-            changes.iter().try_for_each(|change| record(connection, change))?;
-            let mut on_record = read_logs(connection)?;
+        self.write(StoreOp::EpochLogsRecord, move |conn| {
+            changes.iter().try_for_each(|change| record(conn, change))?;
+            let mut on_record = read_logs(conn)?;
             on_record.retain(|node, _| changes.iter().any(|change| change.node == *node));
             Ok(on_record)
         })
     }
 
     fn inventory<'a>(&'a self, node: &'a NodeId) -> Answer<'a, Option<Inventory>> {
-        let read = "SELECT inventory AS document FROM epoch_logs WHERE virtual_storage = ?1 AND storage = ?2";
-        let read = Statement::new(read).node(node);
-        self.read(StoreOp::EpochLogs, move |connection| optional(connection, StoreOp::EpochLogs, read))
+        let row = epoch_logs::table.find((node.virtual_storage.clone(), node.storage.clone()));
+        self.read(StoreOp::EpochLogs, move |conn| {
+            let json = row.select(epoch_logs::inventory).get_result::<Option<String>>(conn).optional()?.flatten();
+            json.map(|json| serde_json::from_str(&json).map_err(bad_row)).transpose()
+        })
     }
 
     fn inventory_record<'a>(
@@ -152,13 +145,18 @@ impl EpochLogStore for SqliteStore {
         inventory: &'a Inventory,
         highest: RepositoryId,
     ) -> Answer<'a, ()> {
-        let op = StoreOp::EpochLogsRecord;
-        let update = "UPDATE epoch_logs SET inventory = ?3 WHERE virtual_storage = ?1 AND storage = ?2";
-        let update = Statement::new(update).node(node);
-        let inventory = inventory.clone();
-        self.write(op, move |connection| {
-            execute(connection, Statement::new(SKIP_IDS).bigint(highest.0))?;
-            execute(connection, update.text(encode(op, &inventory)?)).map(drop)
+        let row = epoch_logs::table.find((node.virtual_storage.clone(), node.storage.clone()));
+        let record = update(row).set(epoch_logs::inventory.eq(json!(inventory).to_string()));
+        self.write(StoreOp::EpochLogsRecord, move |conn| {
+            // Skips the ids that nodes know. Before the first repository the sequence has no row.
+            let sequence = sqlite_sequence::table.find("repositories");
+            let skipped = (sqlite_sequence::name.eq("repositories"), sqlite_sequence::seq.eq(highest.0.max(0)));
+            if dsl::select(dsl::exists(sequence)).get_result(conn)? {
+                update(sequence.filter(sqlite_sequence::seq.lt(highest))).set(skipped).execute(conn)?;
+            } else {
+                insert_into(sqlite_sequence::table).values(skipped).execute(conn)?;
+            }
+            record.execute(conn).map(drop)
         })
     }
 
@@ -169,12 +167,12 @@ impl EpochLogStore for SqliteStore {
         log: Option<&'a EpochLog>,
     ) -> Answer<'a, Option<LostReplicas>> {
         let (node, log) = (node.clone(), log.cloned());
-        self.write(StoreOp::ReplicasLose, move |connection| {
-            if log.is_some() && read_logs(connection)?.get(&node) != log.as_ref() {
+        self.write(StoreOp::ReplicasLose, move |conn| {
+            if log.is_some() && read_logs(conn)?.get(&node) != log.as_ref() {
                 return Ok(None);
             }
-            lose_claims(connection, &node)?;
-            mark_lost(connection, &node, after).map(Some)
+            lose_claims(conn, &node)?;
+            mark_lost(conn, &node, after).map(Some)
         })
     }
 
@@ -182,16 +180,16 @@ impl EpochLogStore for SqliteStore {
         &'a self,
         repositories: &'a BTreeSet<RepositoryId>,
     ) -> Answer<'a, Vec<ListedRepository>> {
-        let repositories = repositories.clone();
-        self.read(StoreOp::RepositoriesListed, move |connection| listing::chosen(connection, &repositories))
+        let rows = RawRepository::query().filter(repositories::repository_id.eq_any(list(repositories)));
+        self.read_snapshot(StoreOp::RepositoriesListed, |conn| rows.load(conn).and_then(|rows| listed(conn, rows)))
     }
 
     fn forgotten_record<'a>(&'a self, forgotten: &'a BTreeMap<RepositoryId, Forgotten>) -> Answer<'a, u64> {
         let forgotten = forgotten.clone();
-        self.write(StoreOp::ForgottenRecord, move |connection| {
+        self.write(StoreOp::ForgottenRecord, move |conn| {
             let mut changed = 0_u64;
             for (id, forgotten) in &forgotten {
-                changed = changed.saturating_add(u64::from(record_forgotten(connection, *id, forgotten)?));
+                changed = changed.saturating_add(u64::from(record_forgotten(conn, *id, forgotten)?));
             }
             Ok(changed)
         })

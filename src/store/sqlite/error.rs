@@ -28,9 +28,6 @@ pub(super) enum Failure {
     /// An error of a known kind.
     #[error("{0:?}")]
     Known(StoreErrorKind, Option<Box<dyn Error + Send + Sync>>),
-    /// A complete error.
-    #[error(transparent)]
-    Store(#[from] StoreError),
 }
 
 /// Tracks how long another process has held the lock, as far as this store has noticed.
@@ -54,7 +51,6 @@ impl LockWatch {
     /// Converts a failure. For a lock, the error says how long it has been held.
     pub(super) fn report(&self, op: StoreOp, failure: Failure) -> StoreError {
         let (kind, source): (StoreErrorKind, Box<dyn Error + Send + Sync>) = match failure {
-            Failure::Store(error) => return error,
             Failure::Known(kind, Some(source)) => (kind, source),
             Failure::Known(kind, None) => return StoreError::new(op, kind),
             Failure::Statement(error) => (statement_kind(&error), Box::new(error)),
@@ -114,12 +110,20 @@ struct LockedSince {
     cause: Box<dyn Error + Send + Sync>,
 }
 
+/// The error for an invalid value that was read.
+pub(super) fn bad_row(why: impl Into<Box<dyn Error + Send + Sync>>) -> DieselError {
+    DieselError::DeserializationError(why.into())
+}
+
 /// Whether a statement failed because another connection holds a lock.
 pub(super) fn is_lock(error: &DieselError) -> bool {
     statement_kind(error) == StoreErrorKind::Locked
 }
 
 fn statement_kind(error: &DieselError) -> StoreErrorKind {
+    if matches!(error, DieselError::DeserializationError(_) | DieselError::NotFound) {
+        return StoreErrorKind::BadRow(error.to_string());
+    }
     let DieselError::DatabaseError(_, information) = error else { return StoreErrorKind::Other };
     kind_of_text(information.message())
 }

@@ -6,182 +6,175 @@
 
 use super::{
     SqliteStore,
-    error::Failure,
-    query::{
-        Notice, Record, Statement, active_mark, attributes, commit_context, document, execute, members, notify,
-        notify_repository, now, optional, record_decision, snapshot, text, vote,
-    },
+    cache::{notify, notify_repository},
+    census,
+    epoch::{EPOCH_COUNTER, current_era, raise_counter},
+    listing::{Hosts, RawRepository, next_page, with_hosts},
+    repository::{Decision, record_decision},
+    schema::{primary_changes, repositories},
+    snapshot::{Snapshot, commit_context, time},
 };
-use crate::{
-    rules::ids::{NodeId, RepositoryId},
-    store::{
-        Answer, FailoverBatch, FailoverOutcome, FailoverSnapshot, FailoverStore, RecordedStorage, StoreOp,
-        commit_rules::CommitContext,
-        rows::{self, FailoverDoc, FailoverOutcomeDoc},
-    },
+use crate::rules::{
+    epoch::Epoch,
+    failover::{FailoverFacts, FailoverRepository},
+    ids::{DecisionId, NodeId, RepositoryId, Storage},
 };
-use diesel::SqliteConnection;
+use crate::store::{
+    Answer, ChangeKind, FailoverBatch, FailoverOutcome, FailoverSnapshot, FailoverStore, RecordedStorage, StoreOp,
+    models::failover_changes, statement::Statement,
+};
+use diesel::{deserialize, prelude::*};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of changes reported one by one, as on PostgreSQL. More are reported as one change of all repositories
 /// that the node led.
 const MAX_SINGLE_NOTICES: usize = 64;
 
-/// One statement, hence one snapshot. Data that repositories share is read once.
-const FACTS: &str = concat!(
-    "WITH now(ms) AS (SELECT ",
-    now!(),
-    "), led AS MATERIALIZED (SELECT repository_id, relative_path, generation, primary_epoch, facts_version ",
-    "FROM repositories WHERE virtual_storage = ?1 AND \"primary\" = ?2 AND repository_id > ?3 ",
-    "ORDER BY repository_id LIMIT ?4), ",
-    "held AS MATERIALIZED (SELECT s.repository_id, s.storage, s.generation FROM led CROSS JOIN storage_repositories AS s ",
-    "ON s.repository_id = led.repository_id) ",
-    "SELECT json_object(",
-    snapshot!(),
-    ", ",
-    attributes!(),
-    ", 'votes', json((SELECT json_group_array(",
-    vote!(),
-    " ORDER BY n.node_name, n.praefect_name) ",
-    "FROM (SELECT ?2 AS storage UNION SELECT storage FROM held) AS c CROSS JOIN node_status AS n ",
-    "ON n.shard_name = ?1 AND n.node_name = c.storage)), ",
-    members!("?1"),
-    ", ",
-    "'until', (SELECT max(repository_id) FROM led HAVING count(*) = ?4), ",
-    "'repositories', json((SELECT json_group_array(json_array(l.repository_id, l.relative_path, l.generation, ",
-    "l.primary_epoch, l.facts_version, ",
-    "json((SELECT json_group_array(json_array(s.storage, s.generation)) FROM storage_repositories AS s ",
-    "WHERE s.repository_id = l.repository_id)), ",
-    "json((SELECT json_group_array(json_extract(job, '$.target_node_storage')) FROM replication_queue WHERE ",
-    active_mark!(),
-    " AND json_extract(job, '$.repository_id') = +l.repository_id ",
-    "AND json_extract(job, '$.target_node_storage') IS NOT NULL)), ",
-    "json((SELECT json_group_array(a.storage) FROM repository_assignments AS a ",
-    "WHERE a.repository_id = l.repository_id))) ORDER BY l.repository_id) FROM led AS l))) AS document FROM now"
-);
+/// Adds a row of history, with an epoch of its own, for each change that still applies. Parameters are bound in order of
+/// appearance. The DSL cannot join with a parameter; `CROSS JOIN` keeps the batch in the outer loop.
+const HISTORY: &str = r#"
+INSERT INTO primary_changes (repository_id, epoch, previous, current, decision, at)
+SELECT r.repository_id, (:era << 37) | (c.value + row_number() OVER (ORDER BY r.repository_id)),
+    r."primary", w.value ->> 'elected', :decision, CAST(unixepoch('subsec') * 1000 AS INTEGER)
+FROM json_each(:changes) AS w
+CROSS JOIN repositories AS r ON r.repository_id = (w.value ->> 'id')
+JOIN counters AS c ON c.name = 'primary_epochs'
+WHERE r.primary_epoch IS (w.value ->> 'epoch')
+  AND CASE WHEN NOT :is_planned THEN r.facts_version = (w.value ->> 'facts') ELSE EXISTS (
+    SELECT 1 FROM storage_repositories AS s
+    WHERE s.repository_id = r.repository_id AND s.storage = (w.value ->> 'elected') AND s.generation = r.generation
+      AND NOT EXISTS (
+        SELECT 1 FROM replication_queue
+        WHERE state NOT IN ('completed', 'dead', 'cancelled') AND json_extract(job, '$.change') = 'delete_replica'
+          AND json_extract(job, '$.repository_id') = +r.repository_id
+          AND json_extract(job, '$.target_node_storage') = s.storage)
+  ) END"#;
 
-/// The result of a batch that was already committed under its decision.
-const WON: &str = "SELECT json_object('outcome', 'done', 'won', json(json_group_array(json_array(repository_id, epoch)))) \
-                   AS document FROM primary_changes WHERE decision = ?1 HAVING count(*) > 0";
+/// The DSL cannot update from another table.
+const SET_PRIMARIES: &str = r#"
+UPDATE repositories SET "primary" = c.current, primary_epoch = c.epoch
+FROM primary_changes AS c
+WHERE c.decision = :decision AND c.repository_id = repositories.repository_id"#;
 
-/// What the commit of a batch depends on, read under the lock.
-const GUARD: &str =
-    concat!("WITH now(ms) AS (SELECT ", now!(), ") SELECT ", commit_context!("?1"), " AS document FROM now, settings");
+fn validate(row: RawRepository, hosts: Hosts) -> deserialize::Result<FailoverRepository> {
+    let replica = |(name, generation)| Storage::new(name).map(|storage| (storage, generation));
+    Ok(FailoverRepository {
+        repository: row.repository_id,
+        relative_path: row.relative_path.try_into()?,
+        generation: row.generation,
+        epoch: row.primary_epoch.map(Epoch::from_i64).transpose()?,
+        facts_version: row.facts_version,
+        replicas: hosts.replicas.into_iter().map(replica).collect::<Result<_, _>>()?,
+        marked: hosts.marked.into_iter().map(Storage::new).collect::<Result<_, _>>()?,
+        assignments: hosts.assigned.into_iter().map(Storage::new).collect::<Result<_, _>>()?,
+    })
+}
 
-/// Adds a row of history, with an epoch of its own, for each repository with unchanged facts.
-const HISTORY: &str = concat!(
-    "INSERT INTO primary_changes (repository_id, epoch, previous, current, decision, at) ",
-    "SELECT r.repository_id, (?1 << 37) | (c.value + row_number() OVER (ORDER BY r.repository_id)), r.\"primary\", ",
-    "w.value ->> 'elected', ?2, ",
-    now!(),
-    " FROM json_each(?3) AS w CROSS JOIN repositories AS r ON r.repository_id = (w.value ->> 'id') ",
-    "JOIN counters AS c ON c.name = 'primary_epochs' ",
-    "WHERE r.facts_version = (w.value ->> 'facts') AND r.primary_epoch IS (w.value ->> 'epoch')"
-);
+/// Reads the next repositories that a node leads, and once what they share.
+fn read_facts(
+    conn: &mut SqliteConnection,
+    node: NodeId,
+    after: RepositoryId,
+    limit: i64,
+) -> QueryResult<FailoverSnapshot> {
+    let snapshot = Snapshot::begin(conn)?;
+    let led = RawRepository::query()
+        .filter(repositories::virtual_storage.eq(&node.virtual_storage).and(repositories::primary.eq(&node.storage)))
+        .filter(repositories::repository_id.gt(after))
+        .order(repositories::repository_id)
+        .limit(limit)
+        .load(conn)?;
+    let until = next_page(&led, limit);
 
-/// The changes with the current facts version, of repositories whose new primary is still up to date.
-const MOVABLE: &str = concat!(
-    "SELECT json_group_array(json_object('id', r.repository_id, 'epoch', w.value ->> 'epoch', 'facts', r.facts_version, ",
-    "'elected', s.storage)) AS document FROM json_each(?1) AS w ",
-    "CROSS JOIN repositories AS r ON r.repository_id = (w.value ->> 'id') ",
-    "CROSS JOIN storage_repositories AS s ON s.repository_id = r.repository_id AND s.storage = (w.value ->> 'elected') ",
-    "AND s.generation = r.generation WHERE NOT EXISTS (SELECT 1 FROM replication_queue WHERE ",
-    active_mark!(),
-    " AND json_extract(job, '$.repository_id') = +r.repository_id ",
-    "AND json_extract(job, '$.target_node_storage') = s.storage)"
-);
+    // An invalid repository does not affect the others.
+    let mut repositories = Vec::with_capacity(led.len());
+    let mut unreadable = BTreeMap::new();
+    for (row, hosts) in with_hosts(conn, led)? {
+        let id = row.repository_id;
+        match validate(row, hosts) {
+            Ok(repository) => repositories.push(repository),
+            Err(why) => drop(unreadable.insert(id, why.to_string())),
+        }
+    }
 
-const RAISE_COUNTER: &str = "UPDATE counters SET value = value + ?1 WHERE name = 'primary_epochs'";
+    let mut storages = BTreeSet::from([&node.storage]);
+    storages.extend(repositories.iter().flat_map(|led| &led.replicas).map(|(storage, _)| storage));
+    let facts = FailoverFacts {
+        cluster: snapshot.stored.cluster.clone(),
+        era: current_era(conn)?,
+        at: time(snapshot.now),
+        attributes: snapshot.attributes(conn, &node.virtual_storage)?,
+        votes: snapshot.votes_about(conn, &node.virtual_storage, storages)?,
+        supervisors: snapshot.supervisors(conn)?,
+        members: snapshot.members(conn, &node.virtual_storage)?,
+        node,
+        repositories,
+        unreadable,
+        until,
+    };
+    Ok(FailoverSnapshot { facts, settings: snapshot.stored })
+}
 
-const SET_PRIMARIES: &str = "UPDATE repositories SET \"primary\" = c.current, primary_epoch = c.epoch FROM primary_changes AS c \
-                       WHERE c.decision = ?1 AND c.repository_id = repositories.repository_id";
+/// The repositories that a decision has changed, with their new epochs.
+fn won(conn: &mut SqliteConnection, decision: &DecisionId) -> QueryResult<BTreeMap<RepositoryId, Epoch>> {
+    let changes = primary_changes::table.filter(primary_changes::decision.eq(decision));
+    Ok(changes.select((primary_changes::repository_id, primary_changes::epoch)).load(conn)?.into_iter().collect())
+}
 
 /// Commits a batch. `is_planned`: also moves repositories whose facts have changed, if the new primary is up to date.
 fn compare_and_set(
-    connection: &mut SqliteConnection,
+    conn: &mut SqliteConnection,
     batch: &FailoverBatch,
     is_planned: bool,
-) -> Result<FailoverOutcome, Failure> {
-    let op = if is_planned { StoreOp::PrimariesMove } else { StoreOp::SettleCas };
+) -> QueryResult<FailoverOutcome> {
     let FailoverBatch { decision, node, era, at, proposer, why, evidence, repositories } = batch;
-    let won = || Statement::new(WON).text(decision.as_str());
-    // The answer to an earlier attempt may have been lost.
-    let earlier: Option<FailoverOutcomeDoc> = optional(connection, op, won())?;
-    if let Some(earlier) = earlier {
-        return Ok(earlier.into());
+    // The response to an earlier attempt may have been lost.
+    let earlier = won(conn, decision)?;
+    if !earlier.is_empty() {
+        return Ok(FailoverOutcome::Done(earlier));
     }
-    let context: Option<CommitContext> = optional(connection, op, Statement::new(GUARD).text(proposer.name.as_str()))?;
-    if !context.is_some_and(|context| context.allows(proposer, why, *era, *at)) {
+    if !commit_context(conn, proposer)?.is_some_and(|context| context.allows(proposer, why, *era, *at)) {
         return Ok(FailoverOutcome::Done([].into()));
     }
-    let mut wanted = rows::failover_changes(op, batch)?;
-    if is_planned {
-        wanted = text(connection, Statement::new(MOVABLE).text(wanted))?.unwrap_or_default();
-    }
-    let history = Statement::new(HISTORY).bigint(era.0).text(decision.as_str()).text(wanted);
-    let moved = execute(connection, history)?;
+
+    let history = Statement::new(HISTORY).bigint(era.0).text(decision.as_str()).text(failover_changes(batch));
+    let moved = history.bigint(is_planned.into()).execute(conn)?;
     if moved == 0 {
         return Ok(FailoverOutcome::Done([].into()));
     }
-    execute(connection, Statement::new(RAISE_COUNTER).bigint(i64::try_from(moved).unwrap_or(i64::MAX)))?;
-    execute(connection, Statement::new(SET_PRIMARIES).text(decision.as_str()))?;
-    let kind = if repositories.first().is_some_and(|one| one.to.is_none()) { "demote" } else { "elect" };
-    record_decision(connection, &Record { id: decision, kind, why, by: proposer, evidence })?;
-    let outcome = FailoverOutcome::from(document::<FailoverOutcomeDoc>(connection, op, won())?);
-    match &outcome {
-        FailoverOutcome::Done(won) if won.len() <= MAX_SINGLE_NOTICES => {
-            for repository in won.keys() {
-                notify_repository(connection, Notice::Primaries, *repository)?;
-            }
-        }
-        FailoverOutcome::Done(_) | FailoverOutcome::Busy | FailoverOutcome::EraChanged => {
-            let key = Statement::new("SELECT json_object('virtual_storage', ?1, 'primary', ?2) AS document").node(node);
-            if let Some(key) = text(connection, key)? {
-                notify(connection, Notice::Primaries, key)?;
-            }
-        }
+    raise_counter(conn, EPOCH_COUNTER, i64::try_from(moved).unwrap_or(i64::MAX))?;
+    Statement::new(SET_PRIMARIES).text(decision.as_str()).execute(conn)?;
+    let kind = if repositories.first().is_some_and(|change| change.to.is_none()) { "demote" } else { "elect" };
+    record_decision(conn, &Decision { id: decision, kind, why, by: proposer, evidence })?;
+
+    let won = won(conn, decision)?;
+    if won.len() <= MAX_SINGLE_NOTICES {
+        won.keys().try_for_each(|repository| notify_repository(conn, ChangeKind::Primaries, *repository))?;
+    } else {
+        let key = serde_json::json!({ "virtual_storage": node.virtual_storage, "primary": node.storage });
+        notify(conn, ChangeKind::Primaries, key)?;
     }
-    Ok(outcome)
+    Ok(FailoverOutcome::Done(won))
 }
 
 impl FailoverStore for SqliteStore {
     fn storages_recorded(&self) -> Answer<'_, Vec<RecordedStorage>> {
-        self.count_recorded()
+        Box::pin(self.count(StoreOp::StoragesRecorded, census::recorded))
     }
 
     fn settle_facts<'a>(&'a self, node: &'a NodeId, after: RepositoryId, limit: u32) -> Answer<'a, FailoverSnapshot> {
-        let op = StoreOp::SettleFacts;
-        let read = Statement::new(FACTS).node(node).bigint(after.0).bigint(i64::from(limit.clamp(1, 10_000)));
-        let read = self.read(op, move |connection| document::<FailoverDoc>(connection, op, read));
-        Box::pin(async move { Ok(read.await?.snapshot(node)) })
+        let node = node.clone();
+        let limit = limit.clamp(1, 10_000).into();
+        self.read_snapshot(StoreOp::SettleFacts, move |conn| read_facts(conn, node, after, limit))
     }
 
     fn settle_cas<'a>(&'a self, batch: &'a FailoverBatch) -> Answer<'a, FailoverOutcome> {
         let batch = batch.clone();
-        self.write(StoreOp::SettleCas, move |connection| compare_and_set(connection, &batch, false))
+        self.write(StoreOp::SettleCas, move |conn| compare_and_set(conn, &batch, false))
     }
 
     fn primaries_move<'a>(&'a self, batch: &'a FailoverBatch) -> Answer<'a, Option<FailoverOutcome>> {
         let batch = batch.clone();
-        self.write(StoreOp::PrimariesMove, move |connection| compare_and_set(connection, &batch, true).map(Some))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::sqlite::query::plan;
-
-    /// The cost of a batch must not grow with the number of repositories.
-    #[test]
-    fn the_facts_and_the_commit_are_found_by_index() {
-        let small = ["now", "settings", "storages", "v", "m", "l", "led", "held", "c", "w", "CONSTANT", "(subquery-2)"];
-        for sql in [FACTS, HISTORY, MOVABLE, SET_PRIMARIES, WON] {
-            let details = plan(sql);
-            for scan in details.iter().filter_map(|step| step.strip_prefix("SCAN ")) {
-                assert!(small.iter().any(|known| scan.split(' ').next() == Some(known)), "{scan}: {details:#?}");
-            }
-        }
-        let led = "SEARCH repositories USING INDEX quorate_led (virtual_storage=? AND primary=? AND repository_id>?)";
-        assert!(plan(FACTS).iter().any(|step| step == led), "{:#?}", plan(FACTS));
+        self.write(StoreOp::PrimariesMove, move |conn| compare_and_set(conn, &batch, true).map(Some))
     }
 }

@@ -1,308 +1,294 @@
 //! Settings, supervisors and votes.
 
 use super::{
-    SqliteStore, epoch,
-    error::Failure,
-    query::{
-        Notice, Statement, document, encode, execute, missing, notify, now, optional, settings, snapshot, truth, vote,
-    },
+    SqliteStore,
+    cache::notify,
+    dsl::{DAY, ExecuteCached, HOUR, Now, ifnull, list, node, node_list, now, sum},
+    epoch,
+    error::bad_row,
+    schema::{changes, decisions, eras, node_status, primary_changes, settings, storages, supervisors},
+    snapshot::{Snapshot, StorageRecord, SupervisorRecord, VoteRecord, time},
 };
-use crate::{
-    rules::{
-        epoch::{Epoch, Era, Given, Revision},
-        health::recusal::RecusalReason,
-        ids::{Incarnation, NodeId, Voter},
-        settings::{Settings, WithoutCandidate},
-        time::{DatabaseTime, micros},
+use crate::rules::{
+    election::penalty::Penalty,
+    epoch::{Epoch, Era, Given},
+    health::{
+        consensus::{HealthFacts, Opinion, QuorumPolicy},
+        recusal::RecusalReason,
     },
-    store::{
-        Answer, EpochLogStore, HealthSnapshot, HealthStore, Heartbeat, InspectionStore, OperationStore, Registered,
-        Registration, StoreError, StoreOp, StoredSettings, VoteBatch, VotesWritten,
-        commit_rules::{NameHolder, is_first_of_minute},
-        rows,
-    },
+    ids::{Incarnation, NodeId, SupervisorName, Voter},
+    settings::{Profile, Settings, WithoutCandidate},
+    time::{DatabaseTime, micros},
 };
-use diesel::SqliteConnection;
-use std::time::Duration;
+use crate::store::{
+    Answer, ChangeKind, EpochLogStore, HealthSnapshot, HealthStore, Heartbeat, InspectionStore, OperationStore,
+    Registered, Registration, StoreOp, StoredSettings, VoteBatch, VotesWritten,
+    commit_rules::{NameHolder, Takeover, is_first_of_minute},
+    models::parse_node,
+};
+use diesel::{delete, dsl, insert_into, prelude::*, update};
+use std::{collections::BTreeMap, time::Duration};
 
-const NAME_HOLDER: &str = concat!(
-    "WITH now(ms) AS (SELECT ",
-    now!(),
-    ") SELECT json_array(json_object('incarnation', s.incarnation, 'live', ",
-    truth!("now.ms - s.heartbeat_at < settings.voter_ttl_ms AND now.ms - s.heartbeat_at >= -1000"),
-    ", 'took_over_lately', ",
-    truth!("COALESCE(now.ms - s.superseded_live_at BETWEEN -1000 AND 59999, 0)"),
-    ", 'process', s.process, 'attempt', s.attempt), settings.revision) AS document ",
-    "FROM now, settings, supervisors AS s WHERE s.name = ?1"
-);
-
-const SETTINGS: &str = concat!("SELECT ", settings!(), " AS document FROM settings");
-
-fn read_settings(connection: &mut SqliteConnection, op: StoreOp) -> Result<Option<StoredSettings>, Failure> {
-    optional(connection, op, Statement::new(SETTINGS))
+#[derive(Insertable, AsChangeset)]
+#[diesel(table_name = settings, treat_none_as_null = true)]
+struct NewSettings {
+    profile: Profile,
+    policy: QuorumPolicy,
+    expected_supervisors: Option<i64>,
+    voter_ttl_ms: i64,
+    vote_ttl_ms: i64,
+    decision_ttl_ms: i64,
+    without_candidate: WithoutCandidate,
+    praefect_notifications: bool,
 }
 
-fn with_settings(statement: Statement, wanted: &Settings) -> Statement {
-    let millis = |duration: std::time::Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
-    let without_candidate = match wanted.without_candidate {
-        WithoutCandidate::Keep => "keep",
-        WithoutCandidate::Demote => "demote",
-    };
-    statement
-        .text(wanted.profile.as_str())
-        .text(wanted.policy.as_str())
-        .optional_bigint(wanted.expected_supervisors.map(i64::from))
-        .bigint(millis(wanted.voter_ttl))
-        .bigint(millis(wanted.vote_ttl))
-        .bigint(millis(wanted.decision_ttl))
-        .text(without_candidate)
-        .bigint(i64::from(wanted.praefect_notifications))
-}
-
-/// Stores the first settings, with the cluster's id and its first era.
-fn seed_settings(connection: &mut SqliteConnection, op: StoreOp, wanted: &Settings) -> Result<StoredSettings, Failure> {
-    if read_settings(connection, op)?.is_none() {
-        let insert = Statement::new(
-            "INSERT INTO settings (profile, policy, expected_supervisors, voter_ttl_ms, vote_ttl_ms, decision_ttl_ms, \
-             without_candidate, praefect_notifications, cluster_id) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)",
-        );
-        execute(connection, with_settings(insert, wanted).text(uuid::Uuid::new_v4().to_string()))?;
-        let era = concat!(
-            "INSERT INTO eras (era, since, reason) SELECT 1, ",
-            now!(),
-            ", 'first start' WHERE NOT EXISTS (SELECT 1 FROM eras)"
-        );
-        execute(connection, Statement::new(era))?;
+impl From<&Settings> for NewSettings {
+    fn from(wanted: &Settings) -> Self {
+        let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
+        Self {
+            profile: wanted.profile,
+            policy: wanted.policy,
+            expected_supervisors: wanted.expected_supervisors.map(i64::from),
+            voter_ttl_ms: millis(wanted.voter_ttl),
+            vote_ttl_ms: millis(wanted.vote_ttl),
+            decision_ttl_ms: millis(wanted.decision_ttl),
+            without_candidate: wanted.without_candidate,
+            praefect_notifications: wanted.praefect_notifications,
+        }
     }
-    read_settings(connection, op)?.ok_or_else(|| missing(op, "settings: the row is missing"))
 }
 
-fn register(connection: &mut SqliteConnection, registration: &Registration) -> Result<Registered, Failure> {
-    let op = StoreOp::SupervisorRegister;
-    if read_settings(connection, op)?.is_none() {
-        return Err(missing(op, "settings: the row is missing; settings_seed creates it"));
+/// Stores the first settings, with the cluster's id and its first era. Returns the settings in force.
+fn seed_settings(conn: &mut SqliteConnection, wanted: &NewSettings) -> QueryResult<StoredSettings> {
+    let cluster = settings::cluster_id.eq(uuid::Uuid::new_v4().to_string());
+    let row = (settings::id.eq(1), cluster, wanted);
+    let is_new = insert_into(settings::table).values(row).on_conflict_do_nothing().execute(conn)? > 0;
+    if is_new && eras::table.count().get_result::<i64>(conn)? == 0 {
+        let first = (eras::era.eq(1), eras::since.eq(Now), eras::reason.eq("first start"));
+        insert_into(eras::table).values(first).execute(conn)?;
     }
-    let name = registration.name.as_str();
-    let holder: Option<(NameHolder, Revision)> = optional(connection, op, Statement::new(NAME_HOLDER).text(name))?;
-    let takeover = match NameHolder::takeover(holder.as_ref().map(|(holder, _)| holder), registration) {
-        Ok(takeover) => takeover,
+    Ok(Snapshot::begin(conn)?.stored)
+}
+
+#[derive(HasQuery)]
+#[diesel(table_name = supervisors)]
+struct Holder {
+    incarnation: Incarnation,
+    heartbeat_at: i64,
+    superseded_live_at: Option<i64>,
+    process: Option<String>,
+    attempt: Option<i64>,
+}
+
+impl Holder {
+    fn at(self, snapshot: &Snapshot) -> NameHolder {
+        let is_within = |stamp, limit| snapshot.age(stamp).is_some_and(|age| age.is_within(limit));
+        NameHolder {
+            incarnation: self.incarnation,
+            live: is_within(self.heartbeat_at, snapshot.stored.settings.voter_ttl),
+            took_over_lately: self.superseded_live_at.is_some_and(|stamp| is_within(stamp, Duration::from_secs(60))),
+            process: self.process,
+            attempt: self.attempt,
+        }
+    }
+}
+
+fn register(conn: &mut SqliteConnection, registration: &Registration) -> QueryResult<Registered> {
+    let unseeded = || bad_row("settings: the row is missing; settings_seed creates it");
+    let snapshot = Snapshot::begin(conn).optional()?.ok_or_else(unseeded)?;
+    let name = &registration.name;
+    let holder = Holder::query().find(name).get_result(conn).optional()?.map(|row| row.at(&snapshot));
+    let superseded_live_at = match NameHolder::takeover(holder.as_ref(), registration) {
+        Ok(Takeover::Free) => Some(supervisors::superseded_live_at.eq(None)),
+        Ok(Takeover::Live) => Some(supervisors::superseded_live_at.eq(Some(snapshot.now))),
+        Ok(Takeover::Own) => None,
         Err(rejection) => return Ok(rejection),
     };
-    prune(connection, name)?;
-    execute(connection, Statement::new("UPDATE counters SET value = value + 1 WHERE name = 'incarnations'"))?;
-    let incarnation: i64 = document(
-        connection,
-        op,
-        Statement::new("SELECT CAST(value AS TEXT) AS document FROM counters WHERE name = 'incarnations'"),
-    )?;
-    store_watched_nodes(connection, op, name, incarnation, &registration.nodes)?;
-    notify(connection, Notice::Votes, name.to_owned())?;
-    let row = Statement::new(concat!(
-        "INSERT INTO supervisors (name, incarnation, registered_at, superseded_live_at, heartbeat_at, version, address, ",
-        "process, attempt) ",
-        "VALUES (?1, ?2, ",
-        now!(),
-        ", CASE WHEN ?3 = 'live' THEN ",
-        now!(),
-        " END, ",
-        now!(),
-        ", ?4, ?5, ?6, ?7) ON CONFLICT (name) DO UPDATE SET incarnation = excluded.incarnation, ",
-        "registered_at = excluded.registered_at, heartbeat_at = excluded.heartbeat_at, version = excluded.version, ",
-        "address = excluded.address, process = excluded.process, attempt = excluded.attempt, recused_since = NULL, recused_reason = NULL, ",
-        "superseded_live_at = CASE WHEN ?3 = 'own' THEN supervisors.superseded_live_at ELSE excluded.superseded_live_at END"
-    ));
-    let row = row.text(name).bigint(incarnation).text(takeover.as_str()).text(registration.version.as_str());
-    let row = row.optional_text(registration.address.as_deref());
-    execute(connection, row.text(registration.process.as_str()).bigint(registration.attempt))?;
-    Ok(Registered::Registered { incarnation: Incarnation(incarnation), at: heartbeat_at(connection, op, name)? })
+
+    prune(conn, name)?;
+    let incarnation = Incarnation(epoch::raise_counter(conn, "incarnations", 1)?);
+    store_watched_nodes(conn, &Voter { name: name.clone(), incarnation }, &registration.nodes)?;
+    notify(conn, ChangeKind::Votes, name)?;
+
+    let now = now(conn)?;
+    let row = (
+        supervisors::incarnation.eq(incarnation),
+        supervisors::registered_at.eq(now),
+        supervisors::heartbeat_at.eq(now),
+        supervisors::version.eq(&registration.version),
+        supervisors::address.eq(&registration.address),
+        supervisors::process.eq(registration.process.as_str()),
+        supervisors::attempt.eq(registration.attempt),
+        supervisors::recused_since.eq(None::<i64>),
+        supervisors::recused_reason.eq(None::<&str>),
+        superseded_live_at,
+    );
+    let insert = insert_into(supervisors::table).values((supervisors::name.eq(name), row));
+    insert.on_conflict(supervisors::name).do_update().set(row).execute(conn)?;
+    Ok(Registered::Registered { incarnation, at: time(now) })
+}
+
+#[derive(Insertable)]
+#[diesel(table_name = node_status, treat_none_as_default_value = false)]
+struct VoteKey<'a> {
+    praefect_name: &'a SupervisorName,
+    shard_name: &'a str,
+    node_name: &'a str,
+}
+
+fn vote_key<'a>(voter: &'a Voter, node: &'a NodeId) -> VoteKey<'a> {
+    VoteKey { praefect_name: &voter.name, shard_name: node.virtual_storage.as_str(), node_name: node.storage.as_str() }
 }
 
 /// Creates and deletes rows so that they match these nodes; existing rows stay. Returns whether anything changed.
-fn store_watched_nodes(
-    connection: &mut SqliteConnection,
-    op: StoreOp,
-    name: &str,
-    incarnation: i64,
-    nodes: &[NodeId],
-) -> Result<bool, Failure> {
-    let nodes = encode(op, &nodes)?;
-    let unwatched = Statement::new(
-        "DELETE FROM node_status WHERE praefect_name = ?1 AND (shard_name, node_name) NOT IN \
-         (SELECT value ->> '$.virtual_storage', value ->> '$.storage' FROM json_each(?2))",
-    );
-    let gone = execute(connection, unwatched.text(name).text(nodes.as_str()))?;
-    let silent = Statement::new(
-        "INSERT INTO node_status (praefect_name, shard_name, node_name, verdict, incarnation) \
-         SELECT ?1, value ->> '$.virtual_storage', value ->> '$.storage', 'none', ?3 FROM json_each(?2) WHERE TRUE \
-         ON CONFLICT (praefect_name, shard_name, node_name) DO NOTHING",
-    );
-    let made = execute(connection, silent.text(name).text(nodes).bigint(incarnation))?;
-    Ok(gone > 0 || made > 0)
+fn store_watched_nodes(conn: &mut SqliteConnection, voter: &Voter, nodes: &[NodeId]) -> QueryResult<bool> {
+    let mut changed = delete(node_status::table)
+        .filter(node_status::praefect_name.eq(&voter.name))
+        .filter(node(node_status::shard_name, node_status::node_name).ne_all(node_list(nodes)))
+        .execute(conn)?;
+    let silent = (node_status::verdict.eq(Opinion::None), node_status::incarnation.eq(voter.incarnation));
+    for watched in nodes {
+        let row = (vote_key(voter, watched), silent);
+        changed += insert_into(node_status::table).values(row).on_conflict_do_nothing().execute(conn)?;
+    }
+    Ok(changed > 0)
 }
 
-fn is_registered(connection: &mut SqliteConnection, op: StoreOp, voter: &Voter) -> Result<bool, Failure> {
-    let mine = "SELECT CAST(COUNT(*) AS TEXT) AS document FROM supervisors WHERE name = ?1 AND incarnation = ?2";
-    let mine: i64 = document(connection, op, Statement::new(mine).voter(voter))?;
-    Ok(mine > 0)
+pub(super) fn is_registered(conn: &mut SqliteConnection, voter: &Voter) -> QueryResult<bool> {
+    let row = supervisors::table.find(&voter.name).filter(supervisors::incarnation.eq(voter.incarnation));
+    dsl::select(dsl::exists(row)).get_result(conn)
 }
 
 /// Deletes old rows. The number per call is limited, so that the first start after a long pause is not slow.
-fn prune(connection: &mut SqliteConnection, own_name: &str) -> Result<(), Failure> {
-    for old in [
-        concat!(
-            "DELETE FROM changes WHERE id IN (SELECT id FROM changes WHERE at < ",
-            now!(),
-            " - 3600000 LIMIT 10000)"
-        ),
-        concat!(
-            "DELETE FROM primary_changes WHERE epoch IN (SELECT epoch FROM primary_changes WHERE at < ",
-            now!(),
-            " - 2592000000 LIMIT 10000)"
-        ),
-        concat!(
-            "DELETE FROM decisions WHERE id IN (SELECT id FROM decisions WHERE at < ",
-            now!(),
-            " - 2592000000 LIMIT 10000)"
-        ),
-    ] {
-        execute(connection, Statement::new(old))?;
-    }
-    let silent = concat!("DELETE FROM supervisors WHERE heartbeat_at < ", now!(), " - 86400000 AND name <> ?1");
-    execute(connection, Statement::new(silent).text(own_name))?;
+fn prune(conn: &mut SqliteConnection, own_name: &SupervisorName) -> QueryResult<()> {
+    // Boxed, a subquery may read the table of its statement.
+    let old = changes::table.filter(changes::at.lt(Now - HOUR)).select(changes::id).limit(10_000);
+    delete(changes::table.filter(changes::id.eq_any(old.into_boxed()))).execute(conn)?;
+    let old = primary_changes::table.filter(primary_changes::at.lt(Now - 30 * DAY)).select(primary_changes::epoch);
+    delete(primary_changes::table.filter(primary_changes::epoch.eq_any(old.limit(10_000).into_boxed())))
+        .execute(conn)?;
+    let old = decisions::table.filter(decisions::at.lt(Now - 30 * DAY)).select(decisions::id).limit(10_000);
+    delete(decisions::table.filter(decisions::id.eq_any(old.into_boxed()))).execute(conn)?;
+    let is_silent = supervisors::heartbeat_at.lt(Now - DAY).and(supervisors::name.ne(own_name));
+    delete(supervisors::table.filter(is_silent)).execute(conn)?;
+
     // Votes of unregistered supervisors count by their stamps alone, and not at all after a day.
-    let left_behind = concat!(
-        "DELETE FROM node_status WHERE rowid IN (SELECT n.rowid FROM node_status n WHERE n.praefect_name <> ?1 ",
-        "AND NOT EXISTS (SELECT 1 FROM supervisors s WHERE s.name = n.praefect_name) ",
-        "AND max(coalesce(n.last_contact_attempt_at, 0), coalesce(n.last_seen_active_at, 0)) < ",
-        now!(),
-        " - 86400000 LIMIT 1000)"
-    );
-    execute(connection, Statement::new(left_behind).text(own_name))?;
-    Ok(())
+    let left_behind = node_status::table
+        .filter(node_status::praefect_name.ne(own_name))
+        .filter(node_status::praefect_name.ne_all(supervisors::table.select(supervisors::name)))
+        .filter(ifnull(node_status::last_contact_attempt_at, 0).lt(Now - DAY))
+        .filter(ifnull(node_status::last_seen_active_at, 0).lt(Now - DAY))
+        .select(node_status::id)
+        .limit(1_000);
+    delete(node_status::table.filter(node_status::id.eq_any(left_behind.into_boxed()))).execute(conn).map(drop)
 }
 
-fn heartbeat_at(connection: &mut SqliteConnection, op: StoreOp, name: &str) -> Result<DatabaseTime, Failure> {
-    let read = "SELECT CAST(heartbeat_at * 1000 AS TEXT) AS document FROM supervisors WHERE name = ?1";
-    document(connection, op, Statement::new(read).text(name))
-}
-
-fn heartbeat(connection: &mut SqliteConnection, voter: &Voter) -> Result<Heartbeat, Failure> {
-    let op = StoreOp::SupervisorHeartbeat;
-    let name = voter.name.as_str();
-    let holder: Option<(NameHolder, Revision)> = optional(connection, op, Statement::new(NAME_HOLDER).text(name))?;
-    let Some((holder, settings_revision)) = holder else { return Ok(Heartbeat::Gone) };
-    if let Some(rejection) = holder.heartbeat_rejection(voter) {
+fn heartbeat(conn: &mut SqliteConnection, voter: &Voter) -> QueryResult<Heartbeat> {
+    let Some(snapshot) = Snapshot::begin(conn).optional()? else { return Ok(Heartbeat::Gone) };
+    let Some(holder) = Holder::query().find(&voter.name).get_result(conn).optional()? else {
+        return Ok(Heartbeat::Gone);
+    };
+    let last = time(holder.heartbeat_at);
+    if let Some(rejection) = holder.at(&snapshot).heartbeat_rejection(voter) {
         return Ok(rejection);
     }
-    let last = heartbeat_at(connection, op, name)?;
-    let stamp = concat!("UPDATE supervisors SET heartbeat_at = ", now!(), " WHERE name = ?1");
-    execute(connection, Statement::new(stamp).text(name))?;
-    let at = heartbeat_at(connection, op, name)?;
+    update(supervisors::table.find(&voter.name))
+        .set(supervisors::heartbeat_at.eq(snapshot.now))
+        .execute_cached(conn)?;
+    let at = time(snapshot.now);
     if is_first_of_minute(last, at) {
-        prune(connection, name)?;
+        prune(conn, &voter.name)?;
     }
-    Ok(Heartbeat::Alive { at, settings_revision })
+    Ok(Heartbeat::Alive { at, settings_revision: snapshot.stored.revision })
 }
 
-/// Never shortens an existing penalty, such as one set by an operator.
-const PENALTY_RAISE: &str = concat!(
-    "INSERT INTO storages AS s (virtual_storage, storage, penalised_at, penalty_until, penalty_reason) ",
-    "SELECT ?1, ?2, now.ms, now.ms + ?4, 'deposed' FROM (SELECT ",
-    now!(),
-    " AS ms) AS now WHERE TRUE ON CONFLICT (virtual_storage, storage) DO UPDATE SET ",
-    "penalised_at = excluded.penalised_at, penalty_reason = excluded.penalty_reason, ",
-    "penalty_until = max(COALESCE(s.penalty_until, 0), excluded.penalty_until) WHERE s.penalty_until IS ?3"
-);
-const PENALTY_LIFT: &str = "UPDATE storages SET penalty_until = NULL, penalised_at = NULL, penalty_reason = NULL \
-                            WHERE virtual_storage = ?1 AND storage = ?2 AND penalty_until IS NOT NULL";
-
-const RECUSE: &str = concat!(
-    "UPDATE supervisors SET recused_since = CASE WHEN ?3 IS NULL THEN NULL ELSE ",
-    now!(),
-    " END, recused_reason = ?3 WHERE name = ?1 AND incarnation = ?2"
-);
-
-/// Whether a stored vote is older than the new one. A vote without a number is older than any.
-macro_rules! older {
-    () => {
-        "(n.incarnation IS NULL OR n.incarnation < ?1 \
-         OR (n.incarnation = ?1 AND (n.vote_number IS NULL OR n.vote_number < ?2)))"
-    };
+/// In an update, `None` keeps the stored value.
+#[derive(Default, HasQuery, Insertable, AsChangeset)]
+#[diesel(table_name = node_status)]
+struct Vote {
+    verdict: Option<Opinion>,
+    incarnation: Option<Incarnation>,
+    vote_number: Option<i64>,
+    last_contact_attempt_at: Option<i64>,
+    last_seen_active_at: Option<i64>,
 }
 
-/// Counts the changed opinions of a batch, `[[node, opinion], ..]`. A missing row, and an opinion of an older
-/// incarnation or of Praefect, count as `none`.
-const CHANGED: &str = concat!(
-    "SELECT CAST(COUNT(*) AS TEXT) AS document FROM json_each(?4) AS vote LEFT JOIN node_status AS n ",
-    "ON n.praefect_name = ?3 AND n.shard_name = vote.value ->> '$[0].virtual_storage' ",
-    "AND n.node_name = vote.value ->> '$[0].storage' WHERE ",
-    older!(),
-    " AND vote.value ->> '$[1]' IS NOT CASE WHEN n.incarnation = ?1 THEN n.verdict ELSE 'none' END"
-);
-
-/// Stores votes. `up` and `down` stamp the attempt, `up` also the successful contact, `none` neither.
-const UPSERT: &str = concat!(
-    "INSERT INTO node_status AS n (praefect_name, shard_name, node_name, verdict, incarnation, vote_number, ",
-    "last_contact_attempt_at, last_seen_active_at) ",
-    "SELECT ?3, value ->> '$[0].virtual_storage', value ->> '$[0].storage', value ->> '$[1]', ?1, ?2, ",
-    "CASE WHEN value ->> '$[1]' <> 'none' THEN ",
-    now!(),
-    " END, CASE WHEN value ->> '$[1]' = 'up' THEN ",
-    now!(),
-    " END FROM json_each(?4) WHERE TRUE ON CONFLICT (praefect_name, shard_name, node_name) DO UPDATE SET ",
-    "verdict = excluded.verdict, incarnation = excluded.incarnation, vote_number = excluded.vote_number, ",
-    "last_contact_attempt_at = COALESCE(excluded.last_contact_attempt_at, n.last_contact_attempt_at), ",
-    "last_seen_active_at = COALESCE(excluded.last_seen_active_at, n.last_seen_active_at) WHERE ",
-    older!()
-);
-
-fn write_votes(connection: &mut SqliteConnection, voter: &Voter, batch: &VoteBatch) -> Result<VotesWritten, Failure> {
-    let op = StoreOp::VotesWrite;
-    let name = voter.name.as_str();
-    if !is_registered(connection, op, voter)? {
+fn write_votes(conn: &mut SqliteConnection, voter: &Voter, batch: &VoteBatch) -> QueryResult<VotesWritten> {
+    if !is_registered(conn, voter)? {
         return Ok(VotesWritten::NotMine);
     }
-    let votes = encode(op, &batch.votes)?;
-    let bound =
-        |sql| Statement::new(sql).bigint(voter.incarnation.0).bigint(batch.number).text(name).text(votes.as_str());
-    let changed: u32 = document(connection, op, bound(CHANGED))?;
-    execute(connection, bound(UPSERT))?;
+    let now = now(conn)?;
+    let mut changed = 0;
+    for (about, opinion) in &batch.votes {
+        let new = Vote {
+            verdict: Some(*opinion),
+            incarnation: Some(voter.incarnation),
+            vote_number: Some(batch.number),
+            last_contact_attempt_at: (*opinion != Opinion::None).then_some(now),
+            last_seen_active_at: (*opinion == Opinion::Up).then_some(now),
+        };
+        let row = node_status::table
+            .filter(node_status::praefect_name.eq(&voter.name))
+            .filter(node_status::shard_name.eq(&about.virtual_storage).and(node_status::node_name.eq(&about.storage)));
+        let old = row.select(Vote::as_select()).get_result(conn).optional()?.unwrap_or_default();
+        // A vote without a number is older than any.
+        if (old.incarnation, old.vote_number) >= (new.incarnation, new.vote_number) {
+            continue;
+        }
+        // A missing row, and an opinion of an older incarnation or of Praefect, count as `none`.
+        let previous = if old.incarnation == new.incarnation { old.verdict } else { Some(Opinion::None) };
+        changed += u32::from(previous != new.verdict);
+        if update(row).set(&new).execute_cached(conn)? == 0 {
+            insert_into(node_status::table).values((vote_key(voter, about), &new)).execute_cached(conn)?;
+        }
+    }
     if changed > 0 {
-        notify(connection, Notice::Votes, name.to_owned())?;
+        notify(conn, ChangeKind::Votes, &voter.name)?;
     }
     Ok(VotesWritten::Written { changed })
 }
 
-/// All supervisors, and the votes of those with a changed marker; all ages refer to the same moment. A marker combines
-/// values that only grow while the rows stay the same, so it never repeats.
-const HEALTH: &str = concat!(
-    "WITH now(ms) AS (SELECT ",
-    now!(),
-    "), marks(name, mark) AS MATERIALIZED (SELECT praefect_name, json_array(COUNT(*), SUM(id), SUM(incarnation), ",
-    "SUM(vote_number), MAX(last_contact_attempt_at)) FROM node_status GROUP BY praefect_name), ",
-    "moved(name) AS (SELECT name FROM marks LEFT JOIN json_each(?1) AS known ON known.key = name ",
-    "WHERE mark IS NOT known.value) ",
-    "SELECT json_object(",
-    snapshot!(),
-    ", 'marks', json((SELECT json_group_object(name, mark) FROM marks)), 'votes', json((SELECT json_group_array(",
-    vote!(),
-    " ORDER BY praefect_name, shard_name, node_name) FROM node_status ",
-    "WHERE praefect_name IN (SELECT name FROM moved))), ",
-    "'penalties', json((SELECT json_group_array(json_object('virtual_storage', virtual_storage, 'storage', storage, ",
-    "'since', penalised_at * 1000, 'until', penalty_until * 1000)) FROM storages WHERE penalty_until IS NOT NULL))) ",
-    "AS document FROM now"
-);
+/// All supervisors, and the votes of those whose mark is not the known one.
+fn read_health(conn: &mut SqliteConnection, known: &BTreeMap<String, String>) -> QueryResult<HealthSnapshot> {
+    let snapshot = Snapshot::begin(conn)?;
 
-impl SqliteStore {
-    async fn health(&self, known: Option<&HealthSnapshot>) -> Result<HealthSnapshot, StoreError> {
-        let op = StoreOp::HealthFacts;
-        let marks = known.map(|known| known.marks.clone()).unwrap_or_default();
-        let read = self.read(op, move |connection| {
-            let known = encode(op, &marks)?;
-            document::<rows::HealthDoc>(connection, op, Statement::new(HEALTH).text(known))
-        });
-        Ok(read.await?.after(known))
+    // A mark combines values that only grow while the rows stay the same, so it never repeats.
+    type Mark = (i64, Option<i64>, Option<i64>, Option<i64>, Option<i64>);
+    let mark = (
+        dsl::count_star(),
+        sum(node_status::id.nullable()),
+        sum(node_status::incarnation),
+        sum(node_status::vote_number),
+        dsl::max(node_status::last_contact_attempt_at),
+    );
+    let marks: Vec<(String, Mark)> = node_status::table
+        .group_by(node_status::praefect_name)
+        .select((node_status::praefect_name, mark))
+        .load(conn)?;
+    let marks: BTreeMap<_, _> = marks.into_iter().map(|(name, mark)| (name, format!("{mark:?}"))).collect();
+    let changed = marks.keys().filter(|name| known.get(*name) != marks.get(*name));
+    let votes = VoteRecord::query().filter(node_status::praefect_name.eq_any(list(changed))).order((
+        node_status::praefect_name,
+        node_status::shard_name,
+        node_status::node_name,
+    ));
+
+    let mut facts = HealthFacts { votes: snapshot.votes(votes.load(conn)?), supervisors: Vec::new() };
+    let mut ignored = Vec::new();
+    for row in SupervisorRecord::query().order(supervisors::name).load(conn)? {
+        match snapshot.supervisor(&row) {
+            Some(supervisor) => facts.supervisors.push(supervisor),
+            None => ignored.push(serde_json::json!(row.name).to_string().chars().take(80).collect()),
+        }
     }
+
+    let penalty = |row: StorageRecord| {
+        let penalty = Penalty { since: row.penalised_at.map(time), until: time(row.penalty_until?) };
+        Some((parse_node(&row.virtual_storage, &row.storage)?, penalty))
+    };
+    let penalised = StorageRecord::query().filter(storages::penalty_until.is_not_null()).load(conn)?;
+    let penalties = penalised.into_iter().filter_map(penalty).collect();
+    Ok(HealthSnapshot { at: time(snapshot.now), settings: snapshot.stored, facts, penalties, ignored, marks })
 }
 
 impl HealthStore for SqliteStore {
@@ -313,48 +299,44 @@ impl HealthStore for SqliteStore {
         Box::pin(async move {
             // Only the first start writes, so later starts never wait for a lock.
             let op = StoreOp::SettingsSeed;
-            if let Some(found) = self.read(op, move |connection| read_settings(connection, op)).await? {
-                return Ok(found);
+            if let Some(found) = self.read(op, |conn| Snapshot::begin(conn).optional()).await? {
+                return Ok(found.stored);
             }
-            let wanted = wanted.clone();
-            self.write(op, move |connection| seed_settings(connection, op, &wanted)).await
+            let wanted = NewSettings::from(wanted);
+            self.write(op, move |conn| seed_settings(conn, &wanted)).await
         })
     }
 
     fn settings_update<'a>(&'a self, wanted: &'a Settings) -> Answer<'a, StoredSettings> {
-        let (op, wanted) = (StoreOp::SettingsUpdate, wanted.clone());
-        self.write(op, move |connection| {
-            let update = Statement::new(
-                "UPDATE settings SET profile = ?1, policy = ?2, expected_supervisors = ?3, voter_ttl_ms = ?4, \
-                 vote_ttl_ms = ?5, decision_ttl_ms = ?6, without_candidate = ?7, praefect_notifications = ?8, \
-                 revision = revision + 1",
-            );
-            execute(connection, with_settings(update, &wanted))?;
+        let (op, wanted) = (StoreOp::SettingsUpdate, NewSettings::from(wanted));
+        self.write(op, move |conn| {
+            update(settings::table).set((&wanted, settings::revision.eq(settings::revision + 1))).execute(conn)?;
             // Readers of votes read the settings with them.
-            notify(connection, Notice::Votes, String::new())?;
-            seed_settings(connection, op, &wanted)
+            notify(conn, ChangeKind::Votes, "")?;
+            seed_settings(conn, &wanted)
         })
     }
 
     fn supervisor_register<'a>(&'a self, registration: &'a Registration) -> Answer<'a, Registered> {
         let registration = registration.clone();
-        self.write(StoreOp::SupervisorRegister, move |connection| register(connection, &registration))
+        self.write(StoreOp::SupervisorRegister, move |conn| register(conn, &registration))
     }
 
     fn supervisor_heartbeat<'a>(&'a self, voter: &'a Voter) -> Answer<'a, Heartbeat> {
         let voter = voter.clone();
-        self.write(StoreOp::SupervisorHeartbeat, move |connection| heartbeat(connection, &voter))
+        self.write(StoreOp::SupervisorHeartbeat, move |conn| heartbeat(conn, &voter))
     }
 
     fn supervisor_recuse<'a>(&'a self, voter: &'a Voter, reason: Option<RecusalReason>) -> Answer<'a, bool> {
-        let row = Statement::new(RECUSE).voter(voter).optional_text(reason.map(RecusalReason::as_str));
-        let name = voter.name.to_string();
-        self.write(StoreOp::SupervisorRecuse, move |connection| {
-            let mine = execute(connection, row)? > 0;
-            if mine {
-                notify(connection, Notice::Votes, name)?;
+        let voter = voter.clone();
+        self.write(StoreOp::SupervisorRecuse, move |conn| {
+            if !is_registered(conn, &voter)? {
+                return Ok(false);
             }
-            Ok(mine)
+            let since = supervisors::recused_since.eq(reason.and(Some(now(conn)?)));
+            let reason = supervisors::recused_reason.eq(reason.map(RecusalReason::as_str));
+            update(supervisors::table.find(&voter.name)).set((since, reason)).execute(conn)?;
+            notify(conn, ChangeKind::Votes, &voter.name).map(|()| true)
         })
     }
     fn penalty_raise<'a>(
@@ -363,36 +345,50 @@ impl HealthStore for SqliteStore {
         seen: Option<DatabaseTime>,
         lasting: Duration,
     ) -> Answer<'a, bool> {
-        let seen = seen.map(|seen| seen.0.div_euclid(1_000));
-        let raise = Statement::new(PENALTY_RAISE).node(node).optional_bigint(seen);
-        let raise = raise.bigint(micros(lasting).div_euclid(1_000));
-        self.write(StoreOp::PenaltyRaise, move |connection| Ok(execute(connection, raise)? > 0))
+        let NodeId { virtual_storage, storage } = node.clone();
+        self.write(StoreOp::PenaltyRaise, move |conn| {
+            let row = storages::table.find((&virtual_storage, &storage));
+            let stored: Option<Option<i64>> = row.select(storages::penalty_until).get_result(conn).optional()?;
+            if stored.is_some_and(|until| until != seen.map(|seen| seen.0.div_euclid(1_000))) {
+                return Ok(false);
+            }
+            let now = now(conn)?;
+            // Never shortens an existing penalty, such as one set by an operator.
+            let until = storages::penalty_until.eq(stored.flatten().max(Some(now + micros(lasting) / 1_000)));
+            let penalty = (storages::penalised_at.eq(now), until, storages::penalty_reason.eq("deposed"));
+            let key = (storages::virtual_storage.eq(&virtual_storage), storages::storage.eq(&storage));
+            let insert = insert_into(storages::table).values((key, penalty));
+            insert.on_conflict(storages::table.primary_key()).do_update().set(penalty).execute(conn).map(|_| true)
+        })
     }
     fn penalty_lift<'a>(&'a self, node: &'a NodeId) -> Answer<'a, bool> {
-        let lift = Statement::new(PENALTY_LIFT).node(node);
-        self.write(StoreOp::PenaltyLift, move |connection| Ok(execute(connection, lift)? > 0))
+        let row = storages::table.find((node.virtual_storage.clone(), node.storage.clone()));
+        let lift = update(row.filter(storages::penalty_until.is_not_null())).set((
+            storages::penalty_until.eq(None::<i64>),
+            storages::penalised_at.eq(None::<i64>),
+            storages::penalty_reason.eq(None::<&str>),
+        ));
+        self.write(StoreOp::PenaltyLift, move |conn| Ok(lift.execute(conn)? > 0))
     }
     fn supervisor_remove<'a>(&'a self, voter: &'a Voter) -> Answer<'a, bool> {
         let voter = voter.clone();
-        self.write(StoreOp::SupervisorRemove, move |connection| {
-            let row = Statement::new("DELETE FROM supervisors WHERE name = ?1 AND incarnation = ?2");
-            if execute(connection, row.voter(&voter))? == 0 {
+        self.write(StoreOp::SupervisorRemove, move |conn| {
+            if !is_registered(conn, &voter)? {
                 return Ok(false);
             }
-            let votes = Statement::new("DELETE FROM node_status WHERE praefect_name = ?1");
-            execute(connection, votes.text(voter.name.as_str()))?;
-            notify(connection, Notice::Votes, voter.name.to_string())?;
+            delete(supervisors::table.find(&voter.name)).execute(conn)?;
+            delete(node_status::table.filter(node_status::praefect_name.eq(&voter.name))).execute(conn)?;
+            notify(conn, ChangeKind::Votes, &voter.name)?;
             Ok(true)
         })
     }
 
     fn nodes_watch<'a>(&'a self, voter: &'a Voter, nodes: &'a [NodeId]) -> Answer<'a, bool> {
         let (op, voter, nodes) = (StoreOp::NodesWatch, voter.clone(), nodes.to_vec());
-        self.write(op, move |connection| {
-            let mine = is_registered(connection, op, &voter)?;
-            let name = voter.name.as_str();
-            if mine && store_watched_nodes(connection, op, name, voter.incarnation.0, &nodes)? {
-                notify(connection, Notice::Votes, name.to_owned())?;
+        self.write(op, move |conn| {
+            let mine = is_registered(conn, &voter)?;
+            if mine && store_watched_nodes(conn, &voter, &nodes)? {
+                notify(conn, ChangeKind::Votes, &voter.name)?;
             }
             Ok(mine)
         })
@@ -400,12 +396,11 @@ impl HealthStore for SqliteStore {
 
     fn votes_write<'a>(&'a self, voter: &'a Voter, batch: &'a VoteBatch) -> Answer<'a, VotesWritten> {
         let (voter, batch) = (voter.clone(), batch.clone());
-        self.write(StoreOp::VotesWrite, move |connection| write_votes(connection, &voter, &batch))
+        self.write(StoreOp::VotesWrite, move |conn| write_votes(conn, &voter, &batch))
     }
 
     fn epochs_given(&self) -> Answer<'_, Given> {
-        let op = StoreOp::EpochsGiven;
-        self.read(op, move |connection| document(connection, op, Statement::new(epoch::GIVEN)))
+        self.read_snapshot(StoreOp::EpochsGiven, epoch::given)
     }
     fn inspection_store(&self) -> Option<&dyn InspectionStore> {
         Some(self)
@@ -419,13 +414,15 @@ impl HealthStore for SqliteStore {
     }
     fn era_raise<'a>(&'a self, seen: Era, reported: Option<Epoch>, why: &'a str) -> Answer<'a, Era> {
         let why = why.to_owned();
-        self.write(StoreOp::EraRaise, move |connection| epoch::raise_era(connection, seen, reported, &why))
+        self.write(StoreOp::EraRaise, move |conn| epoch::raise_era(conn, seen, reported, &why))
     }
 
     fn health_facts(&self) -> Answer<'_, HealthSnapshot> {
-        Box::pin(self.health(None))
+        self.read_snapshot(StoreOp::HealthFacts, |conn| read_health(conn, &BTreeMap::new()))
     }
     fn health_facts_since<'a>(&'a self, known: &'a HealthSnapshot) -> Answer<'a, HealthSnapshot> {
-        Box::pin(self.health(Some(known)))
+        let marks = known.marks.clone();
+        let read = self.read_snapshot(StoreOp::HealthFacts, move |conn| read_health(conn, &marks));
+        Box::pin(async move { Ok(read.await?.completed_from(Some(known))) })
     }
 }

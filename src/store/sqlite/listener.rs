@@ -65,7 +65,7 @@ impl FilePoller {
         let mut file = FileConnection::open(&inner.database, inner.busy_timeout)?;
         // The version first: a commit between the two reads then causes an unnecessary read, but is not missed.
         let version = version(&mut file)?;
-        let position = since(&mut file.connection, StoreOp::ChangesListen, None)?.0;
+        let position = since(&mut file.connection, None)?.0;
         Ok(FilePoller { inner: Arc::clone(inner), file, version, position })
     }
 
@@ -105,7 +105,7 @@ impl FilePoller {
         if version == self.version {
             return Ok(Vec::new());
         }
-        let (position, changes) = since(&mut self.file.connection, StoreOp::ChangesListen, Some(self.position))?;
+        let (position, changes) = since(&mut self.file.connection, Some(self.position))?;
         (self.version, self.position) = (version, position);
         Ok(changes)
     }

@@ -1,86 +1,97 @@
-//! The repositories of a virtual storage, in pages.
+//! Many repositories with their replicas, by one statement for each table.
+//!
+//! Names stay plain text here, so that a foreign writer's invalid name affects only its own repository.
 
 use super::{
-    error::Failure,
-    query::{Statement, document, encode},
+    dsl::{IsMark, JobRepository, JobStorage, list},
+    schema::{
+        replication_queue, repositories, repository_assignments as assignments, storage_repositories as replicas,
+    },
 };
-use crate::{
-    rules::ids::{RepositoryId, VirtualStorage},
-    store::{ListedRepository, RepositoryPage, StoreOp, listing::PageDoc},
+use crate::rules::{
+    epoch::{FactsVersion, Generation},
+    ids::{RepositoryId, VirtualStorage},
 };
-use diesel::SqliteConnection;
-use std::collections::BTreeSet;
+use crate::store::{
+    ListedRepository, RepositoryPage,
+    models::{ListedRow, page_size},
+};
+use diesel::prelude::*;
+use std::collections::HashMap;
 
-/// Goes by primary key. The `+` keeps SQLite from the index on paths, with which it would sort all repositories for each
-/// page.
-const PAGE: &str = "\
-WITH page AS MATERIALIZED (SELECT repository_id, relative_path, generation, \"primary\", primary_epoch \
-    FROM repositories WHERE repository_id > ?2 AND +virtual_storage = ?1 ORDER BY repository_id LIMIT ?3) \
-SELECT json_object('next', (SELECT max(repository_id) FROM page HAVING count(*) = ?3), \
-    'repositories', json((SELECT json_group_array(json_array(p.repository_id, p.relative_path, p.generation, p.\"primary\", \
-        p.primary_epoch, json((SELECT json_group_array(json_array(s.storage, s.generation)) \
-            FROM storage_repositories AS s WHERE s.repository_id = p.repository_id))) ORDER BY p.repository_id) \
-        FROM page AS p))) AS document";
+#[derive(HasQuery)]
+#[diesel(table_name = repositories)]
+pub(super) struct RawRepository {
+    pub(super) repository_id: RepositoryId,
+    pub(super) virtual_storage: String,
+    pub(super) relative_path: String,
+    pub(super) generation: Option<Generation>,
+    pub(super) primary: Option<String>,
+    pub(super) primary_epoch: Option<i64>,
+    pub(super) facts_version: FactsVersion,
+}
 
-/// The same list for chosen repositories.
-const CHOSEN: &str = "\
-SELECT json_object('repositories', json_group_array(json_array(r.repository_id, r.relative_path, r.generation, r.\"primary\", \
-    r.primary_epoch, json((SELECT json_group_array(json_array(s.storage, s.generation)) \
-        FROM storage_repositories AS s WHERE s.repository_id = r.repository_id))))) AS document \
-FROM repositories AS r WHERE r.repository_id IN (SELECT value FROM json_each(?1))";
+/// The storages of one repository. Replicas and assignments are in order of name.
+#[derive(Default)]
+pub(super) struct Hosts {
+    pub(super) replicas: Vec<(String, Generation)>,
+    pub(super) marked: Vec<String>,
+    pub(super) assigned: Vec<String>,
+}
 
-pub(super) fn chosen(
-    connection: &mut SqliteConnection,
-    repositories: &BTreeSet<RepositoryId>,
-) -> Result<Vec<ListedRepository>, Failure> {
-    let op = StoreOp::RepositoriesListed;
-    let page: PageDoc = document(connection, op, Statement::new(CHOSEN).text(encode(op, repositories)?))?;
-    Ok(RepositoryPage::from(page).repositories)
+pub(super) fn with_hosts(
+    conn: &mut SqliteConnection,
+    rows: Vec<RawRepository>,
+) -> QueryResult<Vec<(RawRepository, Hosts)>> {
+    let ids = || list(rows.iter().map(|row| row.repository_id));
+    let mut hosts = HashMap::<RepositoryId, Hosts>::with_capacity(rows.len());
+
+    let held = replicas::table
+        .filter(replicas::repository_id.eq_any(ids()))
+        .order((replicas::repository_id, replicas::storage));
+    for (id, replica) in held.select((replicas::repository_id, (replicas::storage, replicas::generation))).load(conn)? {
+        hosts.entry(id).or_default().replicas.push(replica);
+    }
+    let marks = replication_queue::table.filter(IsMark.and(JobRepository.eq_any(ids())).and(JobStorage.is_not_null()));
+    for (id, storage) in marks.select((JobRepository, JobStorage)).load(conn)? {
+        hosts.entry(id).or_default().marked.push(storage);
+    }
+    let key = (assignments::repository_id, assignments::storage);
+    let assigned = assignments::table.filter(assignments::repository_id.eq_any(ids()));
+    for (id, storage) in assigned.select(key).order(key).load(conn)? {
+        hosts.entry(id).or_default().assigned.push(storage);
+    }
+
+    let hosts: Vec<_> = rows.iter().map(|row| hosts.remove(&row.repository_id).unwrap_or_default()).collect();
+    Ok(rows.into_iter().zip(hosts).collect())
+}
+
+/// The id after which the next page begins, if this one is full.
+pub(super) fn next_page(rows: &[RawRepository], limit: i64) -> Option<RepositoryId> {
+    rows.last().filter(|_| rows.len().try_into() == Ok(limit)).map(|row| row.repository_id)
+}
+
+pub(super) fn listed(conn: &mut SqliteConnection, rows: Vec<RawRepository>) -> QueryResult<Vec<ListedRepository>> {
+    let listed = |(row, hosts): (RawRepository, Hosts)| {
+        let RawRepository { repository_id, relative_path, generation, primary, primary_epoch, .. } = row;
+        let replicas = Some(hosts.replicas);
+        ListedRow { repository_id, relative_path, generation, primary, primary_epoch, replicas }.read()
+    };
+    Ok(with_hosts(conn, rows)?.into_iter().filter_map(listed).collect())
 }
 
 pub(super) fn page(
-    connection: &mut SqliteConnection,
+    conn: &mut SqliteConnection,
     virtual_storage: &VirtualStorage,
     after: Option<RepositoryId>,
     limit: u32,
-) -> Result<RepositoryPage, Failure> {
-    let read = Statement::new(PAGE)
-        .text(virtual_storage.as_str())
-        .bigint(after.map_or(i64::MIN, |after| after.0))
-        .bigint(i64::from(limit.clamp(1, 1_000)));
-    let page: PageDoc = document(connection, StoreOp::RepositoriesPage, read)?;
-    Ok(page.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::store::sqlite::{connect, migrations};
-    use diesel::{QueryableByName, RunQueryDsl as _, sql_types::Text};
-    use std::time::Duration;
-
-    #[derive(QueryableByName)]
-    struct Step {
-        #[diesel(sql_type = Text)]
-        detail: String,
-    }
-
-    #[test]
-    fn a_page_is_read_by_primary_key() {
-        let folder = tempfile::tempdir().unwrap();
-        let database = connect::parse_address(&format!("sqlite:{}/a.db", folder.path().display())).unwrap();
-        let mut connection = connect::connect(&database, Duration::from_secs(1)).unwrap();
-        migrations::bring_up(&mut connection, true).unwrap();
-        let explain = Statement::new(format!("EXPLAIN QUERY PLAN {PAGE}").leak()).text("v").bigint(0).bigint(10);
-        let steps: Vec<Step> = explain.load(&mut connection).unwrap();
-        let details: Vec<_> = steps.into_iter().map(|step| step.detail).collect();
-        let wanted = ["SEARCH repositories USING INTEGER PRIMARY KEY (rowid>?)", "SEARCH s USING INDEX"];
-        for wanted in wanted {
-            assert!(details.iter().any(|step| step.starts_with(wanted)), "{wanted}: {details:#?}");
-        }
-        assert!(
-            details.iter().all(|step| !step.contains("B-TREE FOR ORDER BY")),
-            "only the page is sorted: {details:#?}"
-        );
-    }
+) -> QueryResult<RepositoryPage> {
+    let rows = RawRepository::query()
+        .filter(repositories::repository_id.gt(after.map_or(i64::MIN, |after| after.0)))
+        // With the bare column SQLite would take the index on paths, and sort all repositories for each page.
+        .filter(repositories::virtual_storage.concat("").eq(virtual_storage))
+        .order(repositories::repository_id)
+        .limit(page_size(limit))
+        .load(conn)?;
+    Ok(RepositoryPage { next: next_page(&rows, page_size(limit)), repositories: listed(conn, rows)? })
 }

@@ -4,16 +4,34 @@
 //! all run in one immediate transaction, and the missing ones are determined again once the lock is held. A database
 //! that is up to date is only read.
 
-use super::{
-    error::Failure,
-    query::{Statement, document, execute, text},
+use super::{error::Failure, schema::later_migrations};
+use crate::store::{StoreErrorKind, operations::FIRST_RELEASE};
+use diesel::{
+    delete, dsl::exists, insert_or_ignore_into, migration::Migration, migration::MigrationSource, prelude::*,
+    sqlite::Sqlite,
 };
-use crate::store::{StoreErrorKind, StoreOp};
-use diesel::{Connection, SqliteConnection, migration::Migration, migration::MigrationSource, sqlite::Sqlite};
 use diesel_migrations::{EmbeddedMigrations, MigrationHarness, embed_migrations};
 use std::collections::BTreeSet;
 
 const MIGRATIONS: EmbeddedMigrations = embed_migrations!("migrations/sqlite");
+
+diesel::table! {
+    sqlite_master (name) {
+        name -> Text,
+        sql -> Nullable<Text>,
+    }
+}
+
+diesel::table! {
+    #[sql_name = "__diesel_schema_migrations"]
+    run_migrations (version) {
+        version -> Text,
+    }
+}
+
+fn has_table(connection: &mut SqliteConnection, name: &str) -> QueryResult<bool> {
+    diesel::select(exists(sqlite_master::table.find(name))).get_result(connection)
+}
 
 /// Runs missing migrations, or returns an error that names them if `migrate` is false.
 pub(super) fn bring_up(connection: &mut SqliteConnection, migrate: bool) -> Result<(), Failure> {
@@ -36,15 +54,20 @@ pub(super) fn bring_up(connection: &mut SqliteConnection, migrate: bool) -> Resu
     })
 }
 
+/// Hides the migrations that supervisors of the first release do not know.
+pub(super) fn hide_later(connection: &mut SqliteConnection) -> QueryResult<()> {
+    let later = run_migrations::table.filter(run_migrations::version.gt(FIRST_RELEASE));
+    insert_or_ignore_into(later_migrations::table).values(later).execute(connection)?;
+    delete(later).execute(connection).map(drop)
+}
+
 /// Marks the migrations as run that were hidden from supervisors of the first release.
 fn restore_hidden(connection: &mut SqliteConnection) -> Result<(), Failure> {
-    let known = "SELECT name AS document FROM sqlite_master WHERE name = 'later_migrations'";
-    if text(connection, Statement::new(known))?.is_none() {
-        return Ok(());
+    if has_table(connection, "later_migrations")? {
+        insert_or_ignore_into(run_migrations::table).values(later_migrations::table).execute(connection)?;
+        delete(later_migrations::table).execute(connection)?;
     }
-    let restore = "INSERT OR IGNORE INTO __diesel_schema_migrations (version) SELECT version FROM later_migrations";
-    execute(connection, Statement::new(restore))?;
-    execute(connection, Statement::new("DELETE FROM later_migrations")).map(drop)
+    Ok(())
 }
 
 /// The names of embedded migrations that the database lacks. An unknown migration in the database is an error.
@@ -86,25 +109,17 @@ pub(super) fn check(connection: &mut SqliteConnection) -> Result<(), Failure> {
 
 /// Names of tables, views and indexes. SQLite ignores their case.
 fn names(connection: &mut SqliteConnection) -> Result<BTreeSet<String>, Failure> {
-    let all = "SELECT json_group_array(lower(name)) AS document FROM sqlite_master \
-               WHERE name NOT LIKE 'sqlite_%' AND name <> '__diesel_schema_migrations'";
-    document(connection, StoreOp::Migrate, Statement::new(all))
+    let is_own = sqlite_master::name.not_like("sqlite_%").and(sqlite_master::name.ne("__diesel_schema_migrations"));
+    let names: Vec<String> = sqlite_master::table.filter(is_own).select(sqlite_master::name).load(connection)?;
+    Ok(names.iter().map(|name| name.to_ascii_lowercase()).collect())
 }
 
 /// The migrations that were run. diesel would create its table to read them, which is a write.
 fn applied(connection: &mut SqliteConnection) -> Result<BTreeSet<String>, Failure> {
-    let table: BTreeSet<String> = document(
-        connection,
-        StoreOp::Migrate,
-        Statement::new(
-            "SELECT json_group_array(name) AS document FROM sqlite_master WHERE name = '__diesel_schema_migrations'",
-        ),
-    )?;
-    if table.is_empty() {
-        return Ok(table);
+    if !has_table(connection, "__diesel_schema_migrations")? {
+        return Ok(BTreeSet::new());
     }
-    let all = "SELECT json_group_array(version) AS document FROM __diesel_schema_migrations";
-    document(connection, StoreOp::Migrate, Statement::new(all))
+    Ok(BTreeSet::from_iter(run_migrations::table.select(run_migrations::version).load::<String>(connection)?))
 }
 
 #[cfg(test)]
@@ -115,11 +130,11 @@ mod tests {
     fn every_migration_can_be_reverted_and_repeated() {
         let mut connection = SqliteConnection::establish(":memory:").unwrap();
         // The text of each object includes later changes of its table.
-        let all = "SELECT json_group_array(sql) AS document FROM (SELECT sql FROM sqlite_master \
-                   WHERE name NOT LIKE 'sqlite_%' AND name NOT LIKE '__diesel%' AND sql IS NOT NULL ORDER BY sql)";
-        let schema = |connection: &mut SqliteConnection| -> Vec<String> {
-            document(connection, StoreOp::Migrate, Statement::new(all)).unwrap()
-        };
+        let all = sqlite_master::table
+            .filter(sqlite_master::name.not_like("sqlite_%").and(sqlite_master::name.not_like("__diesel%")))
+            .select(sqlite_master::sql.assume_not_null())
+            .order(sqlite_master::sql);
+        let schema = |connection: &mut SqliteConnection| all.load::<String>(connection).unwrap();
         bring_up(&mut connection, true).unwrap();
         let whole = schema(&mut connection);
         let mut stood = vec![whole.clone()];

@@ -1,8 +1,11 @@
 //! The SQLite store: one file on one machine, without a server.
 //!
 //! SQLite has one writer at a time. Every write is a `BEGIN IMMEDIATE` transaction, so the rows it reads cannot change
-//! before it commits, and the rules are Rust functions between statements (`store::commit_rules`). Every read is one
-//! statement, hence one snapshot (WAL), and waits for no lock.
+//! before it commits, and the rules are Rust functions between statements (`store::commit_rules`). Every read sees one
+//! snapshot (WAL), and waits for no lock.
+//!
+//! Queries use diesel's DSL over `schema`, with the additions in `dsl`. Only three reports and the commit of a bulk
+//! failover are written as SQL.
 //!
 //! diesel's connection blocks, so every operation runs on tokio's blocking threads with a pooled connection. Three
 //! limits apply: the wait for a connection, SQLite's `busy_timeout`, and a deadline for the whole operation. A lock
@@ -14,6 +17,7 @@ mod catalog;
 mod census;
 mod close;
 mod connect;
+mod dsl;
 mod election;
 mod epoch;
 mod error;
@@ -27,15 +31,16 @@ mod listing;
 mod migrations;
 mod operations;
 mod placement;
-mod query;
 mod replication;
 mod repositories;
 mod repository;
+mod schema;
+mod snapshot;
 mod turns;
 
 use super::{Answer, StoreError, StoreErrorKind, StoreOp};
 use connect::{DatabaseFile, LastFailure, Manager};
-use diesel::SqliteConnection;
+use diesel::prelude::*;
 use error::{Failure, LockWatch};
 use std::{
     sync::{Arc, PoisonError, RwLock},
@@ -163,30 +168,38 @@ impl SqliteStore {
     #[cfg(feature = "bench")]
     #[doc(hidden)]
     pub async fn bare_select(&self, repository: crate::rules::ids::RepositoryId) -> Result<Option<String>, StoreError> {
-        let sql = "SELECT \"primary\" AS document FROM repositories WHERE repository_id = ?1";
-        let statement = query::Statement::new(sql).bigint(repository.0);
-        self.read(StoreOp::ElectionFacts, move |connection| query::text(connection, statement)).await
+        let primary = schema::repositories::table.find(repository).select(schema::repositories::primary);
+        self.read(StoreOp::ElectionFacts, move |conn| Ok(primary.get_result(conn).optional()?.flatten())).await
     }
 
     /// Runs a read: one statement without a transaction.
     fn read<T, F>(&self, op: StoreOp, work: F) -> Answer<'_, T>
     where
         T: Send + 'static,
-        F: FnOnce(&mut SqliteConnection) -> Result<T, Failure> + Send + 'static,
+        F: FnOnce(&mut SqliteConnection) -> QueryResult<T> + Send + 'static,
     {
         self.read_within(self.inner.deadline, op, work)
+    }
+
+    /// Runs a read of several statements in one transaction, so that all see the same snapshot.
+    fn read_snapshot<T, F>(&self, op: StoreOp, work: F) -> Answer<'_, T>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut SqliteConnection) -> QueryResult<T> + Send + 'static,
+    {
+        self.read(op, |conn| conn.transaction(work))
     }
 
     /// Runs a read with the given deadline.
     fn read_within<T, F>(&self, deadline: Duration, op: StoreOp, work: F) -> Answer<'_, T>
     where
         T: Send + 'static,
-        F: FnOnce(&mut SqliteConnection) -> Result<T, Failure> + Send + 'static,
+        F: FnOnce(&mut SqliteConnection) -> QueryResult<T> + Send + 'static,
     {
         let inner = Arc::clone(&self.inner);
         Box::pin(bounded(op, deadline, move || {
             let mut connection = inner.connection(op)?;
-            work(&mut connection.connection).map_err(|failure| inner.lock.report(op, failure))
+            work(&mut connection.connection).map_err(|error| inner.lock.report(op, error.into()))
         }))
     }
 
@@ -194,7 +207,7 @@ impl SqliteStore {
     fn write<T, F>(&self, op: StoreOp, work: F) -> Answer<'_, T>
     where
         T: Send + 'static,
-        F: FnOnce(&mut SqliteConnection) -> Result<T, Failure> + Send + 'static,
+        F: FnOnce(&mut SqliteConnection) -> QueryResult<T> + Send + 'static,
     {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move {
@@ -204,7 +217,7 @@ impl SqliteStore {
                 let _permit = permit;
                 let mut connection = inner.connection(op)?;
                 let done = connection.connection.immediate_transaction(work);
-                let done = done.map_err(|failure| inner.lock.report(op, failure))?;
+                let done = done.map_err(|error| inner.lock.report(op, error.into()))?;
                 inner.lock.clear();
                 Ok(done)
             })

@@ -1,9 +1,12 @@
 //! Planned changes by operators.
 
 use super::{
-    SqliteStore,
-    query::{Statement, document, execute, now, optional},
+    SqliteStore, catalog,
+    dsl::{DAY, Now, RowId, ifnull, instr, now},
+    migrations,
     repositories::update_storage,
+    schema::{cluster_events as events, cluster_labels, operations, pauses, storages, write_demands},
+    snapshot::StorageRecord,
 };
 use crate::{
     rules::{
@@ -15,212 +18,159 @@ use crate::{
     store::{
         AddedRepository, Answer, ClusterEvent, EventPage, FailoverPause, Maintenance, NewOperation, NewRepository,
         Operation, OperationSearch, OperationStore, Outcome, StorageChange, StoreOp,
-        events::{EventsDoc, label, labels, subject},
-        operations::{FIRST_RELEASE, MaintenanceDoc, OperationRow, demands, quorums_text},
+        models::{
+            duration,
+            operations::{
+                BY_OPERATOR, EventRow, OperationRow, PauseRow, demands, in_order, label, labels, quorums_text, subject,
+            },
+            page_size, parse_node,
+        },
         replication::millis,
     },
 };
+use diesel::{delete, dsl, insert_into, prelude::*, replace_into, sql_types::Bool, update};
 use std::{collections::BTreeSet, time::Duration};
 
-macro_rules! operation {
-    () => {
-        concat!("json_array(id, actor, supervisor, request, reason, (", now!(), " - at) * 1000, result)")
-    };
+#[dsl::auto_type]
+fn operation_rows() -> _ {
+    operations::table.select((
+        operations::id,
+        operations::actor,
+        operations::supervisor,
+        operations::request,
+        operations::reason,
+        (Now - operations::at) * 1_000_i64,
+        operations::result,
+    ))
 }
-const BEGIN: &str = concat!(
-    "INSERT INTO operations (id, at, actor, supervisor, request, reason) VALUES (?1, ",
-    now!(),
-    ", ?2, ?3, ?4, ?5) ON CONFLICT (id) DO NOTHING"
-);
-const PRUNE: &str = concat!("DELETE FROM operations WHERE at < ", now!(), " - 365 * 86400000");
-const ONE: &str = concat!("SELECT ", operation!(), " AS document FROM operations WHERE id = ?1");
-const LAST: &str = concat!(
-    "SELECT json_group_array(json(document)) AS document FROM (SELECT ",
-    operation!(),
-    " AS document FROM operations ORDER BY at DESC, rowid DESC LIMIT ?1)"
-);
-/// The last operations between ?2 and ?3 milliseconds ago, that follow the one with id ?4 and whose request contains ?5.
-macro_rules! recent {
-    ($condition:literal) => {
-        concat!(
-            "SELECT json_group_array(json(document)) AS document FROM (SELECT ",
-            operation!(),
-            " AS document FROM operations WHERE at >= ",
-            now!(),
-            " - ?2 AND at <= min(COALESCE((SELECT at FROM operations WHERE id = ?4), 1e18), IIF(?3 = 0, 1e18, ",
-            now!(),
-            " - ?3)) AND (?4 IS NULL OR (at, rowid) < (SELECT at, rowid FROM operations WHERE id = ?4)) ",
-            "AND instr(request, ?5) > 0",
-            $condition,
-            " ORDER BY at DESC, rowid DESC LIMIT ?1)"
-        )
-    };
+
+#[dsl::auto_type]
+fn event_rows() -> _ {
+    let age = (Now - events::at) * 1_000_i64;
+    events::table.select((events::id, age, events::kind, events::subject, events::state, events::details))
 }
-const RECENT: &str = recent!("");
-/// As the index `operations_of_operators` has it.
-const OF_OPERATORS: &str =
-    recent!(" AND substr(request, 1, 5) <> 'repo ' AND substr(request, 1, 25) <> '{\"operation\":{\"do\":\"repo-'");
 
-/// Records a verdict that is not the last recorded one.
-const VERDICT: &str = "\
-INSERT INTO cluster_events (kind, subject, state, details) SELECT 'node', ?1, ?2, '{}' \
-WHERE ?2 <> COALESCE((SELECT state FROM cluster_events WHERE kind = 'node' AND subject = ?1 ORDER BY id DESC LIMIT 1), 'healthy')";
-const PRUNE_EVENTS: &str = concat!("DELETE FROM cluster_events WHERE at < ", now!(), " - 30 * 86400000");
-macro_rules! events {
-    ($page:literal, $last:literal) => {
-        concat!(
-            "SELECT json_object('events', json_group_array(json_array(id, (",
-            now!(),
-            " - at) * 1000, kind, subject, state, details) ORDER BY id), 'last', ",
-            $last,
-            ") AS document FROM (SELECT * FROM cluster_events ",
-            $page,
-            ")"
-        )
-    };
-}
-const EVENTS: &str = events!(
-    "WHERE id > ?1 ORDER BY id LIMIT ?2",
-    "CASE WHEN count(*) = ?2 THEN max(id) ELSE (SELECT COALESCE(max(id), 0) FROM cluster_events) END"
-);
-const RECENT_EVENTS: &str = concat!(
-    "SELECT json_object('events', json_group_array(json_array(id, (",
-    now!(),
-    " - at) * 1000, kind, subject, state, details) ORDER BY id), 'last', 0) AS document FROM (SELECT * FROM cluster_events ",
-    "WHERE at >= ",
-    now!(),
-    " - ?1 ORDER BY at DESC LIMIT 1000)"
-);
-
-const PAUSE: &str =
-    concat!("INSERT OR REPLACE INTO pauses (single, until, actor, reason) VALUES (1, ", now!(), " + ?1, ?2, ?3)");
-const DRAIN_LIMIT: &str =
-    concat!("UPDATE storages SET draining_until = ", now!(), " + ?3 WHERE virtual_storage = ?1 AND storage = ?2");
-const MAINTENANCE: &str = concat!(
-    "WITH now(ms) AS (SELECT ",
-    now!(),
-    ") SELECT json_object('pause', json((SELECT json_array((until - now.ms) * 1000, actor, reason) FROM pauses ",
-    "WHERE until > now.ms)), 'drains', json((SELECT json_group_array(json_array(virtual_storage, storage, ",
-    "(draining_until - now.ms) * 1000)) FROM storages WHERE draining AND draining_until > now.ms))) AS document FROM now"
-);
-
-impl SqliteStore {
-    pub(super) fn read_maintenance(&self, op: StoreOp) -> Answer<'_, Maintenance> {
-        self.read(op, move |connection| {
-            let read: MaintenanceDoc = document(connection, op, Statement::new(MAINTENANCE))?;
-            Ok(read.into())
-        })
+fn search_operations(conn: &mut SqliteConnection, search: &OperationSearch) -> QueryResult<Vec<Operation>> {
+    let mut query = operation_rows().filter(operations::at.ge(Now - millis(search.within))).into_boxed();
+    if let Some(before) = &search.before {
+        let position = operations::table.find(before).select((operations::at, RowId));
+        let Some((at, row)) = position.get_result::<(i64, i64)>(conn).optional()? else { return Ok(Vec::new()) };
+        query = query.filter(operations::at.le(at).and(operations::at.lt(at).or(RowId.lt(row))));
     }
+    if !search.until.is_zero() {
+        query = query.filter(operations::at.le(Now - millis(search.until)));
+    }
+    if let Some(text) = &search.containing {
+        query = query.filter(instr(operations::request, text).gt(0));
+    }
+    if !search.records {
+        query = query.filter(dsl::sql::<Bool>(BY_OPERATOR));
+    }
+    let query = query.order((operations::at.desc(), RowId.desc())).limit(page_size(search.limit));
+    Ok(query.load::<OperationRow>(conn)?.into_iter().map(Into::into).collect())
+}
+
+pub(super) fn read_pause(conn: &mut SqliteConnection) -> QueryResult<Option<FailoverPause>> {
+    let columns = ((pauses::until - Now) * 1_000, pauses::actor, pauses::reason);
+    pauses::table.filter(pauses::until.gt(Now)).select(columns).get_result::<PauseRow>(conn).map(Into::into).optional()
 }
 
 impl OperationStore for SqliteStore {
     fn operation_begin<'a>(&'a self, new: &'a NewOperation) -> Answer<'a, Option<Operation>> {
-        let op = StoreOp::OperationBegin;
         let new = new.clone();
-        self.write(op, move |connection| {
-            execute(connection, Statement::new(PRUNE))?;
-            let begin = Statement::new(BEGIN).text(new.id.as_str()).text(new.actor).text(new.supervisor.as_str());
-            if execute(connection, begin.text(new.request).text(new.reason))? == 1 {
-                return Ok(None);
+        self.write(StoreOp::OperationBegin, move |conn| {
+            delete(operations::table.filter(operations::at.lt(Now - 365 * DAY))).execute(conn)?;
+            if let Some(known) = operation_rows().find(&new.id).get_result::<OperationRow>(conn).optional()? {
+                return Ok(Some(known.into()));
             }
-            let known: Option<OperationRow> = optional(connection, op, Statement::new(ONE).text(new.id))?;
-            Ok(known.map(Operation::from))
+            let row = (
+                operations::id.eq(new.id),
+                operations::at.eq(Now),
+                operations::actor.eq(new.actor),
+                operations::supervisor.eq(new.supervisor),
+                operations::request.eq(new.request),
+                operations::reason.eq(new.reason),
+            );
+            insert_into(operations::table).values(row).execute(conn).map(|_| None)
         })
     }
 
     fn operation_end<'a>(&'a self, id: &'a str, result: &'a str) -> Answer<'a, ()> {
-        let end = "UPDATE operations SET result = ?2 WHERE id = ?1 AND result IS NULL";
-        let end = Statement::new(end).text(id).text(result);
-        self.write(StoreOp::OperationEnd, move |connection| execute(connection, end).map(drop))
+        let running = operations::table.find(id.to_owned()).filter(operations::result.is_null());
+        let end = update(running).set(operations::result.eq(result.to_owned()));
+        self.write(StoreOp::OperationEnd, |conn| end.execute(conn).map(drop))
     }
 
     fn operations(&self, limit: u32) -> Answer<'_, Vec<Operation>> {
-        let op = StoreOp::Operations;
-        self.read(op, move |connection| {
-            let read = Statement::new(LAST).bigint(i64::from(limit.clamp(1, 1_000)));
-            let last: Vec<OperationRow> = document(connection, op, read)?;
-            Ok(last.into_iter().map(Operation::from).collect())
+        let last = operation_rows().order((operations::at.desc(), RowId.desc())).limit(page_size(limit));
+        self.read(StoreOp::Operations, move |conn| {
+            Ok(last.load::<OperationRow>(conn)?.into_iter().map(Into::into).collect())
         })
     }
 
     fn pause_set<'a>(&'a self, pause: Option<&'a FailoverPause>) -> Answer<'a, ()> {
-        let set = match pause.cloned() {
+        let pause = pause.cloned();
+        self.write(StoreOp::PauseSet, |conn| match pause {
             Some(FailoverPause { left, actor, reason }) => {
-                Statement::new(PAUSE).bigint(millis(left)).text(actor).text(reason)
+                let row = (pauses::until.eq(Now + millis(left)), pauses::actor.eq(actor), pauses::reason.eq(reason));
+                replace_into(pauses::table).values((pauses::single.eq(1), row)).execute(conn).map(drop)
             }
-            None => Statement::new("DELETE FROM pauses"),
-        };
-        self.write(StoreOp::PauseSet, move |connection| execute(connection, set).map(drop))
+            None => delete(pauses::table).execute(conn).map(drop),
+        })
     }
 
     fn drain_for<'a>(&'a self, node: &'a NodeId, lasting: Duration) -> Answer<'a, ()> {
-        let (node, limit) = (node.clone(), Statement::new(DRAIN_LIMIT).node(node).bigint(millis(lasting)));
-        self.write(StoreOp::DrainFor, move |connection| {
-            update_storage(connection, &node, StorageChange { priority: None, draining: Some(true) })?;
-            execute(connection, limit).map(drop)
+        let node = node.clone();
+        self.write(StoreOp::DrainFor, move |conn| {
+            update_storage(conn, &node, StorageChange { priority: None, draining: Some(true) })?;
+            let until = storages::draining_until.eq((Now + millis(lasting)).nullable());
+            update(storages::table.find((node.virtual_storage, node.storage))).set(until).execute(conn).map(drop)
         })
     }
 
     fn admit_first_release(&self) -> Answer<'_, ()> {
-        self.write(StoreOp::AdmitFirstRelease, |connection| {
-            for hide in [
-                "INSERT OR IGNORE INTO later_migrations SELECT version FROM __diesel_schema_migrations WHERE version > ?1",
-                "DELETE FROM __diesel_schema_migrations WHERE version > ?1",
-            ] {
-                execute(connection, Statement::new(hide).text(FIRST_RELEASE))?;
-            }
-            Ok(())
-        })
+        self.write(StoreOp::AdmitFirstRelease, migrations::hide_later)
     }
 
     fn maintenance(&self) -> Answer<'_, Maintenance> {
-        self.read_maintenance(StoreOp::Maintenance)
-    }
-
-    fn operations_search<'a>(&'a self, search: &'a OperationSearch) -> Answer<'a, Vec<Operation>> {
-        let op = StoreOp::Operations;
-        let sql = if search.records { RECENT } else { OF_OPERATORS };
-        let read = Statement::new(sql).bigint(i64::from(search.limit.clamp(1, 1_000))).bigint(millis(search.within));
-        let read = read.bigint(millis(search.until)).optional_text(search.before.as_deref());
-        let read = read.text(search.containing.as_deref().unwrap_or_default());
-        self.read(op, move |connection| {
-            let found: Vec<OperationRow> = document(connection, op, read)?;
-            Ok(found.into_iter().map(Operation::from).collect())
+        self.read_snapshot(StoreOp::Maintenance, |conn| {
+            let now = now(conn)?;
+            let drains = StorageRecord::query().filter(storages::draining.and(storages::draining_until.gt(now)));
+            let drains = drains.load(conn)?.into_iter().filter_map(|row| {
+                let left = duration((row.draining_until? - now).saturating_mul(1_000));
+                Some((parse_node(&row.virtual_storage, &row.storage)?, left))
+            });
+            Ok(Maintenance { pause: read_pause(conn)?, drains: drains.collect() })
         })
     }
 
+    fn operations_search<'a>(&'a self, search: &'a OperationSearch) -> Answer<'a, Vec<Operation>> {
+        let search = search.clone();
+        self.read_snapshot(StoreOp::Operations, move |conn| search_operations(conn, &search))
+    }
+
     fn labels(&self) -> Answer<'_, ClusterLabels> {
-        let read = "SELECT json_group_array(json_array(label, virtual_storage, storage, value)) AS document \
-                    FROM cluster_labels";
-        let op = StoreOp::Labels;
-        self.read(op, move |connection| Ok(labels(document(connection, op, Statement::new(read))?)))
+        self.read(StoreOp::Labels, |conn| cluster_labels::table.load(conn).map(labels))
     }
 
     fn label_set<'a>(&'a self, change: &'a LabelChange) -> Answer<'a, ()> {
-        let (label, node, value) = label(change);
-        let set = match value {
-            Some(value) => {
-                let set = "INSERT OR REPLACE INTO cluster_labels (label, virtual_storage, storage, value) \
-                           VALUES (?1, ?2, ?3, ?4)";
-                Statement::new(set).text(label).text(node.0).text(node.1).text(value)
-            }
-            None => {
-                let gone = "DELETE FROM cluster_labels WHERE label = ?1 AND virtual_storage = ?2 AND storage = ?3";
-                Statement::new(gone).text(label).text(node.0).text(node.1)
-            }
-        };
-        self.write(StoreOp::Labels, move |connection| execute(connection, set).map(drop))
+        let change = change.clone();
+        self.write(StoreOp::Labels, move |conn| {
+            let (label, (virtual_storage, storage), value) = label(&change);
+            let Some(value) = value else {
+                return delete(cluster_labels::table.find((label, virtual_storage, storage))).execute(conn).map(drop);
+            };
+            let node = (cluster_labels::virtual_storage.eq(virtual_storage), cluster_labels::storage.eq(storage));
+            let row = (cluster_labels::label.eq(label), node, cluster_labels::value.eq(value));
+            replace_into(cluster_labels::table).values(row).execute(conn).map(drop)
+        })
     }
 
     fn write_demands(&self) -> Answer<'_, WriteDemands> {
-        let read = concat!(
-            "SELECT json_group_array(json_array(supervisor, quorums)) AS document FROM write_demands ",
-            "WHERE supervisor = '' OR at > ",
-            now!(),
-            " - ?1"
-        );
-        let (op, read) = (StoreOp::WriteDemands, Statement::new(read).bigint(millis(DEMAND_TTL)));
-        self.read(op, move |connection| Ok(demands(document(connection, op, read)?)))
+        let current = write_demands::table
+            .filter(write_demands::supervisor.eq("").or(write_demands::at.gt(Now - millis(DEMAND_TTL))))
+            .select((write_demands::supervisor, write_demands::quorums));
+        self.read(StoreOp::WriteDemands, move |conn| current.load(conn).map(demands))
     }
 
     fn write_demand_set<'a>(
@@ -228,35 +178,45 @@ impl OperationStore for SqliteStore {
         by: Option<&'a SupervisorName>,
         quorums: &'a BTreeSet<WriteQuorum>,
     ) -> Answer<'a, bool> {
-        let expired = concat!("DELETE FROM write_demands WHERE supervisor <> '' AND at <= ", now!(), " - ?1");
-        let set =
-            concat!("INSERT OR REPLACE INTO write_demands (supervisor, quorums, at) VALUES (?1, ?2, ", now!(), ")");
-        let set = Statement::new(set).text(by.map_or("", SupervisorName::as_str)).text(quorums_text(quorums));
-        self.write(StoreOp::WriteDemands, move |connection| {
-            execute(connection, Statement::new(expired).bigint(millis(DEMAND_TTL)))?;
-            execute(connection, set).map(|_| true)
+        let supervisor = write_demands::supervisor.eq(by.map(ToString::to_string).unwrap_or_default());
+        let row = (supervisor, write_demands::quorums.eq(quorums_text(quorums)), write_demands::at.eq(Now));
+        self.write(StoreOp::WriteDemands, |conn| {
+            let is_expired = write_demands::supervisor.ne("").and(write_demands::at.le(Now - millis(DEMAND_TTL)));
+            delete(write_demands::table.filter(is_expired)).execute(conn)?;
+            replace_into(write_demands::table).values(row).execute(conn).map(|_| true)
         })
     }
 
     fn verdict_record<'a>(&'a self, node: &'a NodeId, is_healthy: bool) -> Answer<'a, bool> {
         let state = if is_healthy { "healthy" } else { "unhealthy" };
-        let record = Statement::new(VERDICT).text(subject(node)).text(state);
-        self.write(StoreOp::Events, move |connection| {
-            execute(connection, Statement::new(PRUNE_EVENTS))?;
-            Ok(execute(connection, record)? > 0)
+        let subject = events::subject.eq(subject(node));
+        self.write(StoreOp::Events, move |conn| {
+            delete(events::table.filter(events::at.lt(Now - 30 * DAY))).execute(conn)?;
+            let verdicts = events::table.filter(events::kind.eq("node").and(&subject)).select(events::state);
+            let last: Option<String> = verdicts.order(events::id.desc()).first(conn).optional()?;
+            if last.as_deref().unwrap_or("healthy") == state {
+                return Ok(false);
+            }
+            let row = (events::kind.eq("node"), subject, events::state.eq(state), events::details.eq("{}"));
+            insert_into(events::table).values(row).execute(conn).map(|_| true)
         })
     }
 
     fn events(&self, after: Option<i64>, limit: u32) -> Answer<'_, Option<EventPage>> {
-        let op = StoreOp::Events;
-        let read = Statement::new(EVENTS).bigint(after.unwrap_or(i64::MAX)).bigint(i64::from(limit.clamp(1, 1_000)));
-        self.read(op, move |connection| Ok(Some(document::<EventsDoc>(connection, op, read)?.into())))
+        self.read_snapshot(StoreOp::Events, move |conn| {
+            let later = event_rows().filter(events::id.gt(after.unwrap_or(i64::MAX)));
+            let rows: Vec<EventRow> = later.order(events::id).limit(page_size(limit)).load(conn)?;
+            let next = match rows.last() {
+                Some(last) => last.id,
+                None => events::table.select(ifnull(dsl::max(events::id), 0)).get_result(conn)?,
+            };
+            Ok(Some(EventPage::new(in_order(rows), next)))
+        })
     }
 
     fn recent_events(&self, within: Duration) -> Answer<'_, Vec<ClusterEvent>> {
-        let op = StoreOp::Events;
-        let read = Statement::new(RECENT_EVENTS).bigint(millis(within));
-        self.read(op, move |connection| Ok(EventPage::from(document::<EventsDoc>(connection, op, read)?).events))
+        let recent = event_rows().filter(events::at.ge(Now - millis(within))).order(events::at.desc()).limit(1_000);
+        self.read(StoreOp::Events, move |conn| recent.load(conn).map(in_order))
     }
 
     fn repositories_add<'a>(
@@ -264,6 +224,10 @@ impl OperationStore for SqliteStore {
         _virtual_storage: &'a VirtualStorage,
         new: &'a [NewRepository],
     ) -> Answer<'a, Option<Outcome<Vec<AddedRepository>>>> {
-        self.add_repositories(new)
+        let new = new.to_vec();
+        self.write(StoreOp::RepositoriesAdd, move |conn| {
+            let added = new.iter().map(|repository| catalog::add(conn, repository)).collect::<QueryResult<_>>()?;
+            Ok(Some(Outcome::Done(added)))
+        })
     }
 }

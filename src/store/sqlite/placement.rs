@@ -2,242 +2,261 @@
 
 use super::{
     SqliteStore,
-    error::Failure,
-    query::{Notice, Statement, document, encode, execute, next_epoch, notify, now, optional, truth},
-    repositories::delete,
-    repository::{admitted, save},
+    cache::notify,
+    dsl::{ExecuteCached, Now, Waiting, has_path, ifnull, list, node, node_list, sum},
+    epoch::next_epoch,
+    replication::{dequeue, enqueue},
+    repository::{RepositoryRecord, admitted, load, save},
+    schema::{deletions, mover, moves, placement_settings, repositories, settings, stored_nodes},
 };
-use crate::{
-    rules::{
-        election::Fence,
-        epoch::Epoch,
-        ids::{NodeId, RelativePath, RepositoryId, Storage, SupervisorName, VirtualStorage},
-        placement::{Move, MoveReason, PlacementSettings, StoredMove},
-    },
-    store::{
-        Answer, Deleted, Outcome, StoreOp,
-        commit_rules::{Precondition, Repository},
-        placement::{
-            Deletion, MOVER_LEASE, MoveChange, MoveStep, PlacementRecords, PlacementStore, STARTED_MAX, StoredNode,
-            commit_rules::{
-                DATA_KEPT, DELETION_KEPT, DELETION_PAUSE, Effect, MoveRow, NODE_REMOVED, Permission, TOO_FEW,
-            },
-            documents::{DeletionRow, PlacementDoc, changed, move_rows, node_row, node_rows},
-        },
-        replication::millis,
-    },
+use crate::rules::{
+    election::Fence,
+    epoch::Epoch,
+    ids::{NodeId, RelativePath, RepositoryId, Storage, SupervisorName, VirtualStorage},
+    placement::{Move, MoveReason, PlacementSettings, Stage, StoredMove},
 };
-use diesel::SqliteConnection;
+use crate::store::placement::{
+    Deletion, MOVER_LEASE, MoveChange, MoveCount, MoveStep, NodeState, PlacementRecords, PlacementStore, STARTED_MAX,
+    StoredNode,
+    commit_rules::{DATA_KEPT, DELETION_KEPT, DELETION_PAUSE, Effect, MoveRow, NODE_REMOVED, Permission, TOO_FEW},
+    documents::{self, BYTES_MAX},
+};
+use crate::store::{
+    Answer, ChangeKind, Deleted, Outcome, StoreOp,
+    commit_rules::{Precondition, Repository},
+    models::by_node,
+    replication::{millis, shortened},
+};
+use diesel::{
+    delete,
+    dsl::{case_when, count_star, exists, not, select},
+    insert_into,
+    prelude::*,
+    replace_into, update,
+};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// A lease from the future has ended, too: the clock was set back.
-const PLACEMENT: &str = concat!(
-    "SELECT json_object('nodes', json((SELECT json_group_array(json_array(virtual_storage, storage, address, state)) ",
-    "FROM stored_nodes)), 'settings', json((SELECT json_group_object(name, value) FROM placement_settings)), ",
-    "'mover', (SELECT supervisor FROM mover WHERE abs(",
-    now!(),
-    " - at) < ?1), 'moves', json((SELECT json_group_array(json(one)) FROM (SELECT json_object('reason', reason, 'has_started', ",
-    truth!("stage <> 'waiting'"),
-    ", 'moves', count(*), 'bytes', sum(IIF(target IS NULL, 0, bytes))) AS one FROM moves GROUP BY reason, stage <> 'waiting'))), ",
-    "'deletions', json((SELECT json_group_array(json(one)) FROM (SELECT json_array(virtual_storage, storage, count(*)) AS one ",
-    "FROM deletions WHERE done_at IS NULL GROUP BY virtual_storage, storage)))) AS document"
-);
-const LEASE: &str = concat!(
-    "INSERT INTO mover (single, supervisor, at) VALUES (1, ?1, ",
-    now!(),
-    ") ON CONFLICT (single) DO UPDATE SET supervisor = ?1, at = excluded.at WHERE supervisor = ?1 OR abs(excluded.at - at) >= ?2"
-);
-const NODE: &str = "INSERT OR REPLACE INTO stored_nodes VALUES (?1 ->> 0, ?1 ->> 1, ?1 ->> 2, ?1 ->> 3)";
-const NODE_DELETIONS: &str = concat!(
-    "UPDATE deletions SET done_at = ",
-    now!(),
-    ", error = ?2 WHERE ?1 ->> 3 = 'removed' AND virtual_storage = ?1 ->> 0 AND storage = ?1 ->> 1 AND done_at IS NULL"
-);
-
-const REPLACED: &str = "DELETE FROM moves WHERE stage = 'waiting' AND (repository_id, reason) IN (SELECT value ->> 0, value ->> 3 FROM json_each(?1))";
-const ADD: &str = concat!(
-    "INSERT INTO moves (virtual_storage, repository_id, source, target, reason, rank, bytes, copies, since) SELECT ?2, value ->> 0, ",
-    "value ->> 1, value ->> 2, value ->> 3, value ->> 4, value ->> 5, value ->> 6, ",
-    now!(),
-    " FROM json_each(?1) ORDER BY key"
-);
-
-macro_rules! chosen {
-    ($change:literal) => {
-        concat!($change, " AND reason IN (SELECT value FROM json_each(?1)) AND (?3 IS NULL OR (virtual_storage = ?2 AND source = ?3))")
-    };
+#[derive(HasQuery)]
+#[diesel(table_name = moves)]
+struct MoveRecord {
+    id: i64,
+    repository_id: RepositoryId,
+    virtual_storage: VirtualStorage,
+    source: Option<Storage>,
+    target: Option<Storage>,
+    reason: MoveReason,
+    #[diesel(deserialize_as = i64)]
+    bytes: u64,
+    #[diesel(deserialize_as = i64)]
+    copies: u32,
+    stage: Stage,
+    cancelled: bool,
+    #[diesel(select_expression = Now - moves::since)]
+    age_ms: i64,
+    #[diesel(select_expression = target_has_deletion())]
+    has_deletion: bool,
 }
 
-/// The moves that a query named `m` selects, each as a [`Row`].
-macro_rules! moves {
-    ($($selected:expr),+) => {
-        concat!(
-            "SELECT json_group_array(json_array(id, virtual_storage, json_object('planned', json_object('repository', repository_id, ",
-            "'from', source, 'to', target, 'reason', reason, 'bytes', bytes, 'copies', copies), 'stage', stage, 'is_cancelled', ",
-            truth!("cancelled"),
-            "), ", now!(), " - since, ",
-            truth!("EXISTS (SELECT 1 FROM deletions AS d WHERE d.repository_id = m.repository_id AND d.storage = m.target)"),
-            ", ",
-            truth!("EXISTS (SELECT 1 FROM moves AS o WHERE o.repository_id = m.repository_id AND o.stage <> 'waiting')"),
-            ") ORDER BY stage = 'waiting', rank, id) AS document FROM (", $($selected,)+ ") AS m"
-        )
-    };
-}
-/// Id, virtual storage, the move, its age in milliseconds, whether its target has a deletion, and whether a move of its repository runs.
-type Row = (i64, VirtualStorage, MoveRow, i64, bool, bool);
-const ONE: &str = moves!("SELECT * FROM moves WHERE id = ?1 AND repository_id = ?2");
-const NEXT: &str = moves!(
-    "SELECT * FROM (SELECT * FROM moves WHERE stage <> 'waiting' ORDER BY rank, id LIMIT ?2) UNION ALL ",
-    "SELECT * FROM (SELECT * FROM moves AS w WHERE stage = 'waiting' AND (?1 IS NULL OR ((target IS NULL ",
-    "OR (virtual_storage, target) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?1))) AND NOT EXISTS (SELECT 1 FROM moves AS o ",
-    "WHERE o.repository_id = w.repository_id AND (o.stage <> 'waiting' OR (o.rank, o.id) < (w.rank, w.id))))) ",
-    "ORDER BY rank, id LIMIT ?3)"
-);
-const SAVE: &str = concat!(
-    "UPDATE moves SET source = ?2, target = ?3, reason = ?4, copies = ?5, stage = ?6 ->> '$', cancelled = ?7, since = ",
-    now!(),
-    " WHERE id = ?1"
-);
-
-macro_rules! deletions {
-    ($($selected:expr),+) => {
-        concat!(
-            "SELECT json_group_array(json_array(id, repository_id, virtual_storage, storage, relative_path, replica_path, ",
-            truth!("erases"),
-            ", epoch, NULL, error)) AS document FROM (SELECT * FROM deletions WHERE done_at IS NULL", $($selected,)+ ")"
-        )
-    };
-}
-const DELETIONS: &str = deletions!(" ORDER BY NOT erases, error IS NULL, id LIMIT 1000");
-const ERASURES: &str = deletions!(
-    " AND erases AND virtual_storage = ?1 AND relative_path IN (SELECT value FROM json_each(?2)) LIMIT 1000"
-);
-const DUE: &str = deletions!(
-    " AND (virtual_storage, storage) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?1)) AND due_at <= ",
-    now!(),
-    " ORDER BY due_at LIMIT ?2"
-);
-const DELETE_LATER: &str = concat!(
-    "INSERT INTO deletions (repository_id, virtual_storage, storage, relative_path, replica_path, erases, epoch, due_at) ",
-    "SELECT repository_id, virtual_storage, ?2, relative_path, replica_path, ?3 IS NOT NULL, COALESCE(?3, primary_epoch), ",
-    now!(),
-    " + ?4 FROM repositories WHERE repository_id = ?1 ON CONFLICT (repository_id, storage) DO UPDATE ",
-    "SET relative_path = excluded.relative_path, erases = excluded.erases, epoch = excluded.epoch, ",
-    "due_at = excluded.due_at, done_at = NULL, error = NULL"
-);
-const ELSEWHERE: &str = "\
-SELECT json_group_array(storage) AS document FROM (SELECT source AS storage FROM moves WHERE repository_id = ?1 AND stage = 'unassigned' \
-UNION SELECT storage FROM deletions WHERE repository_id = ?1 AND done_at IS NULL)";
-/// Without a pause the deletion ends.
-const DECIDED: &str = concat!(
-    "UPDATE deletions SET epoch = ?2, relative_path = ?3, error = ?4, due_at = ",
-    now!(),
-    " + COALESCE(?5, 0), done_at = IIF(?5 IS NULL, ",
-    now!(),
-    ", NULL) WHERE id = ?1"
-);
-const ENDED: &str = concat!(
-    "UPDATE deletions SET error = r.value ->> 2, done_at = IIF(r.value ->> 2 IS NULL, ",
-    now!(),
-    ", NULL), due_at = ",
-    now!(),
-    " + ?2 FROM json_each(?1) AS r WHERE deletions.id = r.value ->> 0 AND epoch = r.value ->> 1 AND done_at IS NULL"
-);
-const EXPIRED: &str = concat!("DELETE FROM deletions WHERE done_at < ", now!(), " - ?1");
-const FENCED: &str = "DELETE FROM deletions WHERE repository_id = ?1 AND storage = ?2 AND NOT erases \
-                      AND epoch < (SELECT primary_epoch FROM repositories WHERE repository_id = ?1)";
-const UNFENCED: &str = concat!(
-    "UPDATE deletions SET done_at = COALESCE(done_at, ",
-    now!(),
-    ") WHERE repository_id = ?1 AND storage = ?2 AND NOT erases"
-);
-
-fn repository(connection: &mut SqliteConnection, op: StoreOp, id: RepositoryId) -> Result<Option<Repository>, Failure> {
-    Ok(admitted::<()>(connection, op, id, &Precondition::Nothing)?.ok())
+#[diesel::dsl::auto_type]
+fn target_has_deletion() -> _ {
+    let is_on_target = deletions::storage.nullable().eq(moves::target);
+    exists(deletions::table.filter(deletions::repository_id.eq(moves::repository_id).and(is_on_target)))
 }
 
-fn delete_later(id: RepositoryId, storage: &Storage, erased_under: Option<Epoch>, delay: i64) -> Statement {
-    Statement::new(DELETE_LATER)
-        .bigint(id.0)
-        .text(storage.as_str())
-        .optional_bigint(erased_under.map(Epoch::to_i64))
-        .bigint(delay)
-}
-
-fn catch_up(id: RepositoryId, storage: &Storage) -> Statement {
-    let queue = "INSERT INTO replications (repository_id, virtual_storage, target, copies) \
-                 SELECT repository_id, virtual_storage, ?2, ?3 FROM repositories WHERE repository_id = ?1 ON CONFLICT DO NOTHING";
-    Statement::new(queue).bigint(id.0).text(storage.as_str())
-}
-
-fn end_catch_up(id: RepositoryId, storage: &Storage) -> Statement {
-    Statement::new("DELETE FROM replications WHERE repository_id = ?1 AND target = ?2")
-        .bigint(id.0)
-        .text(storage.as_str())
-}
-
-fn advance(connection: &mut SqliteConnection, step: &MoveStep) -> Result<bool, Failure> {
-    let (op, id) = (StoreOp::MovesAdvance, step.repository);
-    let found: Vec<Row> = document(connection, op, Statement::new(ONE).bigint(step.id).bigint(id.0))?;
-    let Some((_, _, mut row, _, has_deletion, is_busy)) = found.into_iter().next() else { return Ok(false) };
-    let end = Statement::new("DELETE FROM moves WHERE id = ?1").bigint(step.id);
-    if step.change == MoveChange::End {
-        return execute(connection, end).map(|_| true);
+impl MoveRecord {
+    fn planned(&self) -> Move {
+        let Self { repository_id: repository, reason, bytes, copies, .. } = *self;
+        Move { repository, from: self.source.clone(), to: self.target.clone(), reason, bytes, copies }
     }
-    let Some(before) = repository(connection, op, id)? else { return Ok(false) };
+
+    fn with_repository(self, conn: &mut SqliteConnection) -> QueryResult<StoredMove> {
+        let planned = self.planned();
+        let repository = load(conn, self.repository_id)?.as_ref().map(Repository::moving);
+        let age = Duration::from_millis(u64::try_from(self.age_ms).unwrap_or(0));
+        let Self { id, virtual_storage, stage, cancelled: is_cancelled, has_deletion, .. } = self;
+        Ok(StoredMove { id, virtual_storage, planned, stage, is_cancelled, has_deletion, age, repository })
+    }
+}
+
+#[derive(HasQuery)]
+#[diesel(table_name = deletions, base_query = deletions::table.filter(deletions::done_at.is_null()))]
+struct PendingDeletion {
+    id: i64,
+    repository_id: RepositoryId,
+    #[diesel(select_expression = (deletions::virtual_storage, deletions::storage))]
+    node: NodeId,
+    relative_path: RelativePath,
+    replica_path: Option<String>,
+    erases: bool,
+    epoch: i64,
+    error: Option<String>,
+}
+
+impl From<PendingDeletion> for Deletion {
+    fn from(row: PendingDeletion) -> Self {
+        let PendingDeletion { id, repository_id, node, relative_path, replica_path, erases, epoch, error } = row;
+        let epoch = Epoch::from_i64(epoch).ok();
+        Self { id, repository: repository_id, node, relative_path, replica_path, erases, epoch, primary: None, error }
+    }
+}
+
+/// The holder of the mover's lease. A lease from the future has ended, too: the clock was set back.
+fn current_mover(conn: &mut SqliteConnection) -> QueryResult<Option<String>> {
+    let is_valid = mover::at.gt(Now - millis(MOVER_LEASE)).and(mover::at.lt(Now + millis(MOVER_LEASE)));
+    mover::table.filter(is_valid).select(mover::supervisor).get_result(conn).optional()
+}
+
+fn read_placement(conn: &mut SqliteConnection) -> QueryResult<PlacementRecords> {
+    let mut counts = Vec::new();
+    for has_started in [false, true] {
+        let copied = ifnull(sum(case_when(moves::target.is_not_null(), moves::bytes)), 0);
+        let groups = moves::table.filter(moves::stage.ne(Waiting).eq(has_started)).group_by(moves::reason);
+        for (reason, moves, bytes) in
+            groups.select((moves::reason, count_star(), copied)).load::<(_, i64, i64)>(conn)?
+        {
+            counts.push(MoveCount { reason, has_started, moves: moves.unsigned_abs(), bytes: bytes.unsigned_abs() });
+        }
+    }
+    counts.sort_by_key(|count| (count.reason, count.has_started));
+
+    let columns = (stored_nodes::table.primary_key(), stored_nodes::address, stored_nodes::state);
+    let nodes = stored_nodes::table.select(columns).load(conn)?;
+    let pending = deletions::table
+        .filter(deletions::done_at.is_null())
+        .group_by((deletions::virtual_storage, deletions::storage))
+        .select((deletions::virtual_storage, deletions::storage, count_star()));
+    Ok(PlacementRecords {
+        nodes: nodes.into_iter().map(|(node, address, state)| (node, StoredNode { address, state })).collect(),
+        settings: documents::settings(&placement_settings::table.load(conn)?.into_iter().collect()),
+        mover: current_mover(conn)?,
+        moves: counts,
+        deletions: by_node(pending.load(conn)?),
+    })
+}
+
+fn store_node(conn: &mut SqliteConnection, id: &NodeId, stored: StoredNode) -> QueryResult<()> {
+    let key = (stored_nodes::virtual_storage.eq(&id.virtual_storage), stored_nodes::storage.eq(&id.storage));
+    let row = (key, stored_nodes::address.eq(stored.address), stored_nodes::state.eq(stored.state));
+    replace_into(stored_nodes::table).values(row).execute(conn)?;
+    if stored.state == NodeState::Removed {
+        update(deletions::table.filter(deletions::done_at.is_null()))
+            .filter(deletions::virtual_storage.eq(&id.virtual_storage).and(deletions::storage.eq(&id.storage)))
+            .set((deletions::done_at.eq(Now.nullable()), deletions::error.eq(NODE_REMOVED)))
+            .execute(conn)?;
+    }
+    Ok(())
+}
+
+/// Schedules the deletion of a replica's data in `delay` milliseconds.
+fn delete_later(
+    conn: &mut SqliteConnection,
+    id: RepositoryId,
+    storage: &Storage,
+    erased_under: Option<Epoch>,
+    delay: i64,
+) -> QueryResult<usize> {
+    let row = RepositoryRecord::query().find(id).get_result(conn)?;
+    let replica = (
+        deletions::repository_id.eq(id),
+        deletions::virtual_storage.eq(&row.virtual_storage),
+        deletions::storage.eq(storage),
+        deletions::replica_path.eq(&row.replica_path),
+    );
+    let order = (
+        deletions::relative_path.eq(&row.relative_path),
+        deletions::erases.eq(erased_under.is_some()),
+        erased_under.or(row.primary_epoch).map(|epoch| deletions::epoch.eq(epoch)),
+        deletions::due_at.eq(Now + delay),
+    );
+    insert_into(deletions::table)
+        .values((replica, order))
+        .on_conflict((deletions::repository_id, deletions::storage))
+        .do_update()
+        .set((order, deletions::done_at.eq(None::<i64>), deletions::error.eq(None::<&str>)))
+        .execute_cached(conn)
+}
+
+/// Returns whether the step was made.
+fn advance(conn: &mut SqliteConnection, step: &MoveStep) -> QueryResult<bool> {
+    let id = step.repository;
+    let this = moves::table.find(step.id).filter(moves::repository_id.eq(id));
+    if step.change == MoveChange::End {
+        return Ok(delete(this).execute(conn)? > 0);
+    }
+    let Some(stored) = this.select(MoveRecord::as_select()).get_result(conn).optional()? else { return Ok(false) };
+    let Some(before) = load(conn, id)? else { return Ok(false) };
+    let started = moves::table.filter(moves::repository_id.eq(id).and(moves::stage.ne(Waiting)));
+    let is_blocked = stored.has_deletion || select(exists(started)).get_result(conn)?;
+
+    let mut row = MoveRow { planned: stored.planned(), stage: stored.stage, is_cancelled: stored.cancelled };
     let mut after = before.clone();
-    let Some(effect) = row.advance(&mut after, step, has_deletion || is_busy) else { return Ok(false) };
-    save(connection, op, id, &before, &after)?;
-    let Move { from, to, reason, copies, .. } = row.planned;
-    let changed = Statement::new(SAVE).bigint(step.id).optional_text(from).optional_text(to).text(reason.as_str());
-    let changed = changed.bigint(copies.into()).text(encode(op, &row.stage)?).optional_bool(Some(row.is_cancelled));
-    let statements = match effect {
-        Effect::None => vec![changed],
-        Effect::CatchUp(storage, copies) => vec![changed, catch_up(id, &storage).bigint(copies.into())],
-        Effect::EndCatchUp(storage) => vec![changed, end_catch_up(id, &storage)],
-        Effect::Delete(storage, delay) => vec![end, delete_later(id, &storage, None, delay)],
-    };
-    statements.into_iter().try_for_each(|statement| execute(connection, statement).map(drop)).map(|()| true)
+    let Some(effect) = row.advance(&mut after, step, is_blocked) else { return Ok(false) };
+    save(conn, id, &before, &after)?;
+    match effect {
+        Effect::None => {}
+        Effect::CatchUp(storage, copies) => _ = enqueue(conn, id, storage.as_str(), copies.into())?,
+        Effect::EndCatchUp(storage) => _ = dequeue(conn, id, &storage)?,
+        Effect::Delete(storage, delay) => {
+            delete_later(conn, id, &storage, None, delay)?;
+            return delete(this).execute(conn).map(|_| true);
+        }
+    }
+    let progress = (moves::stage.eq(row.stage), moves::cancelled.eq(row.is_cancelled), moves::since.eq(Now));
+    update(this).set((Plan::from(&row.planned), progress)).execute_cached(conn).map(|_| true)
+}
+
+/// The columns of a move that a rollback changes.
+#[derive(Insertable, AsChangeset)]
+#[diesel(table_name = moves, treat_none_as_null = true, treat_none_as_default_value = false)]
+struct Plan<'a> {
+    source: Option<&'a Storage>,
+    target: Option<&'a Storage>,
+    reason: MoveReason,
+    copies: i64,
+}
+
+impl<'a> From<&'a Move> for Plan<'a> {
+    fn from(Move { from, to, reason, copies, .. }: &'a Move) -> Self {
+        Self { source: from.as_ref(), target: to.as_ref(), reason: *reason, copies: (*copies).into() }
+    }
 }
 
 /// Returns whether the deletion is permitted.
 fn decide(
-    connection: &mut SqliteConnection,
-    one: &mut Deletion,
+    conn: &mut SqliteConnection,
+    deletion: &mut Deletion,
     nodes: &BTreeSet<NodeId>,
     lease: Duration,
-) -> Result<bool, Failure> {
-    let (op, mut id) = (StoreOp::Deletions, Some(one.repository));
-    if one.erases {
-        let read = "SELECT CAST(repository_id AS TEXT) AS document FROM repositories WHERE virtual_storage = ?1 AND relative_path = ?2";
-        id = optional(
-            connection,
-            op,
-            Statement::new(read).text(one.node.virtual_storage.as_str()).text(one.relative_path.as_str()),
-        )?;
+) -> QueryResult<bool> {
+    let mut id = Some(deletion.repository);
+    if deletion.erases {
+        let successor = repositories::table.filter(has_path(&deletion.node.virtual_storage, &deletion.relative_path));
+        id = successor.select(repositories::repository_id).get_result(conn).optional()?;
     }
-    let row = id.map(|id| repository(connection, op, id)).transpose()?.flatten();
-    let permission = one.permit(row.as_ref(), nodes);
+    let row = id.map(|id| load(conn, id)).transpose()?.flatten();
+    let permission = deletion.permit(row.as_ref(), nodes);
     let (error, pause) = match permission {
         Permission::Granted => {
-            execute(connection, end_catch_up(one.repository, &one.node.storage))?;
-            (one.error.as_deref(), Some(lease))
+            dequeue(conn, deletion.repository, &deletion.node.storage)?;
+            (deletion.error.as_deref(), lease)
         }
-        Permission::Postponed => (Some(TOO_FEW), Some(DELETION_PAUSE)),
-        Permission::Denied => (Some(DATA_KEPT), None),
+        Permission::Postponed => (Some(TOO_FEW), DELETION_PAUSE),
+        Permission::Denied => (Some(DATA_KEPT), Duration::ZERO),
     };
-    let decided = Statement::new(DECIDED).bigint(one.id).optional_bigint(one.epoch.map(Epoch::to_i64));
-    execute(
-        connection,
-        decided.text(one.relative_path.as_str()).optional_text(error).optional_bigint(pause.map(millis)),
-    )?;
+    let decided = (
+        deletion.epoch.map(|epoch| deletions::epoch.eq(epoch)),
+        deletions::relative_path.eq(&deletion.relative_path),
+        deletions::error.eq(error),
+        deletions::due_at.eq(Now + millis(pause)),
+        (permission == Permission::Denied).then_some(deletions::done_at.eq(Now.nullable())),
+    );
+    update(deletions::table.find(deletion.id)).set(decided).execute_cached(conn)?;
     Ok(permission == Permission::Granted)
 }
 
 impl PlacementStore for SqliteStore {
     fn placement(&self) -> Answer<'_, PlacementRecords> {
-        let (op, read) = (StoreOp::Placement, Statement::new(PLACEMENT).bigint(millis(MOVER_LEASE)));
-        self.read(op, move |connection| Ok(document::<PlacementDoc>(connection, op, read)?.into()))
+        self.read_snapshot(StoreOp::Placement, read_placement)
     }
 
     fn placement_change<'a>(
@@ -246,33 +265,52 @@ impl PlacementStore for SqliteStore {
         before: &'a PlacementSettings,
         after: &'a PlacementSettings,
     ) -> Answer<'a, ()> {
-        let (node, changed) = (node.map(node_row), changed(before, after));
-        self.write(StoreOp::PlacementChange, move |connection| {
+        let node = node.map(|(id, stored)| (id.clone(), stored.clone()));
+        let changed = documents::changed(before, after);
+        self.write(StoreOp::PlacementChange, move |conn| {
             for (name, value) in changed {
-                execute(
-                    connection,
-                    Statement::new("INSERT OR REPLACE INTO placement_settings VALUES (?1, ?2)").text(name).text(value),
-                )?;
+                let row = (placement_settings::name.eq(name), placement_settings::value.eq(value));
+                replace_into(placement_settings::table).values(row).execute(conn)?;
             }
-            if let Some(node) = node {
-                execute(connection, Statement::new(NODE).text(node.as_str()))?;
-                execute(connection, Statement::new(NODE_DELETIONS).text(node).text(NODE_REMOVED))?;
+            if let Some((id, stored)) = node {
+                store_node(conn, &id, stored)?;
             }
-            execute(connection, Statement::new("UPDATE settings SET revision = revision + 1"))?;
-            notify(connection, Notice::Votes, String::new())
+            update(settings::table).set(settings::revision.eq(settings::revision + 1)).execute(conn)?;
+            notify(conn, ChangeKind::Votes, "")
         })
     }
 
     fn mover_lease<'a>(&'a self, name: &'a SupervisorName) -> Answer<'a, bool> {
-        let lease = Statement::new(LEASE).text(name.as_str()).bigint(millis(MOVER_LEASE));
-        self.write(StoreOp::Moves, move |connection| Ok(execute(connection, lease)? > 0))
+        let name = name.to_string();
+        self.write(StoreOp::Moves, move |conn| {
+            if current_mover(conn)?.is_some_and(|holder| holder != name) {
+                return Ok(false);
+            }
+            let lease = (mover::single.eq(1), mover::supervisor.eq(name), mover::at.eq(Now));
+            replace_into(mover::table).values(lease).execute(conn).map(|_| true)
+        })
     }
 
     fn moves_add<'a>(&'a self, of: &'a VirtualStorage, moves: &'a [Move]) -> Answer<'a, ()> {
-        let (of, rows) = (of.clone(), move_rows(moves));
-        self.write(StoreOp::Moves, move |connection| {
-            execute(connection, Statement::new(REPLACED).text(rows.as_str()))?;
-            execute(connection, Statement::new(ADD).text(rows).text(of)).map(drop)
+        let (virtual_storage, added) = (of.clone(), moves.to_vec());
+        self.write(StoreOp::Moves, move |conn| {
+            // All before the first insert: a repository may get several moves for one reason.
+            for new in &added {
+                let is_replaced = moves::repository_id.eq(new.repository).and(moves::reason.eq(new.reason));
+                delete(moves::table.filter(moves::stage.eq(Waiting).and(is_replaced))).execute(conn)?;
+            }
+            for new in &added {
+                let row = (
+                    Plan::from(new),
+                    moves::virtual_storage.eq(&virtual_storage),
+                    moves::repository_id.eq(new.repository),
+                    moves::rank.eq(new.reason as i64),
+                    moves::bytes.eq(new.bytes.min(BYTES_MAX).cast_signed()),
+                    moves::since.eq(Now),
+                );
+                insert_into(moves::table).values(row).execute(conn)?;
+            }
+            Ok(())
         })
     }
 
@@ -282,34 +320,37 @@ impl PlacementStore for SqliteStore {
         from: Option<&'a NodeId>,
         also_started: bool,
     ) -> Answer<'a, u64> {
-        let (op, reasons) = (StoreOp::Moves, reasons.to_vec());
-        let (of, source) = from.map(|node| (node.virtual_storage.clone(), node.storage.clone())).unzip();
-        self.write(op, move |connection| {
-            let started = also_started.then_some(chosen!("UPDATE moves SET cancelled = 1 WHERE stage = 'copying'"));
-            let mut cancelled = 0;
-            for change in started.into_iter().chain([chosen!("DELETE FROM moves WHERE stage = 'waiting'")]) {
-                let change = Statement::new(change).text(encode(op, &reasons)?).optional_text(of.clone());
-                cancelled += execute(connection, change.optional_text(source.clone()))? as u64;
+        let (reasons, from) = (reasons.to_vec(), from.cloned());
+        self.write(StoreOp::Moves, move |conn| {
+            let chosen = |stage: Stage| moves::table.filter(moves::stage.eq(stage).and(moves::reason.eq_any(&reasons)));
+            let mut waiting = delete(chosen(Stage::Waiting)).into_boxed();
+            let mut started = update(chosen(Stage::Copying)).set(moves::cancelled.eq(true)).into_boxed();
+            if let Some(from) = &from {
+                let is_source = moves::virtual_storage.eq(&from.virtual_storage).and(moves::source.eq(&from.storage));
+                waiting = waiting.filter(is_source);
+                started = started.filter(is_source);
             }
-            Ok(cancelled)
+            let started = if also_started { started.execute(conn)? } else { 0 };
+            Ok((started + waiting.execute(conn)?) as u64)
         })
     }
 
     fn moves_next<'a>(&'a self, targets: Option<&'a BTreeSet<NodeId>>, waiting: u32) -> Answer<'a, Vec<StoredMove>> {
-        let read = Statement::new(NEXT)
-            .optional_text(targets.map(node_rows))
-            .bigint(STARTED_MAX.into())
-            .bigint(waiting.into());
-        let op = StoreOp::Moves;
-        self.read(op, move |connection| {
-            let rows: Vec<Row> = document(connection, op, read)?;
-            let stored =
-                |(id, virtual_storage, MoveRow { planned, stage, is_cancelled }, age, has_deletion, _): Row| {
-                    let repository = repository(connection, op, planned.repository)?.as_ref().map(Repository::moving);
-                    let age = Duration::from_millis(u64::try_from(age).unwrap_or(0));
-                    Ok(StoredMove { id, virtual_storage, planned, stage, is_cancelled, has_deletion, age, repository })
-                };
-            rows.into_iter().map(stored).collect()
+        let in_order = || MoveRecord::query().order((moves::rank, moves::id));
+        let started = in_order().filter(moves::stage.ne(Waiting)).limit(STARTED_MAX.into());
+        let mut next = in_order().filter(moves::stage.eq(Waiting)).limit(waiting.into()).into_boxed();
+        if let Some(targets) = targets {
+            // Only moves that can start: the target is available, and no move of the repository runs or comes first.
+            let is_available = node(moves::virtual_storage, moves::target.assume_not_null()).eq_any(node_list(targets));
+            let others = diesel::alias!(moves as others);
+            let (repository, stage, rank, id) =
+                others.fields((moves::repository_id, moves::stage, moves::rank, moves::id));
+            let comes_first = rank.lt(moves::rank).or(rank.eq(moves::rank).and(id.lt(moves::id)));
+            let blockers = others.filter(repository.eq(moves::repository_id).and(stage.ne(Waiting).or(comes_first)));
+            next = next.filter(moves::target.is_null().or(is_available)).filter(not(exists(blockers)));
+        }
+        self.read_snapshot(StoreOp::Moves, move |conn| {
+            started.load(conn)?.into_iter().chain(next.load(conn)?).map(|row| row.with_repository(conn)).collect()
         })
     }
 
@@ -318,9 +359,9 @@ impl PlacementStore for SqliteStore {
             let (mut rest, mut made) = (Vec::from(steps).into_iter(), 0);
             while rest.len() > 0 {
                 let inner = Arc::clone(&self.inner);
-                let part = self.write(StoreOp::MovesAdvance, move |connection| {
+                let part = self.write(StoreOp::MovesAdvance, move |conn| {
                     for step in rest.by_ref() {
-                        made += u32::from(advance(connection, &step)?);
+                        made += u32::from(advance(conn, &step)?);
                         if inner.turns.is_wanted() {
                             break;
                         }
@@ -342,18 +383,24 @@ impl PlacementStore for SqliteStore {
     ) -> Answer<'a, Outcome<Deleted>> {
         let (op, precondition, mut hosts) =
             (StoreOp::RepositoryDelete, Precondition::Fence(fence.cloned()), hosts.clone());
-        self.write(op, move |connection| {
-            let row = match admitted(connection, op, repository, &precondition)? {
+        self.write(op, move |conn| {
+            let row = match admitted(conn, repository, &precondition)? {
                 Ok(row) => row,
                 Err(rejection) => return Ok(rejection),
             };
-            let elsewhere: Vec<Storage> = document(connection, op, Statement::new(ELSEWHERE).bigint(repository.0))?;
+            let leaving = moves::table
+                .filter(moves::repository_id.eq(repository).and(moves::stage.eq(Stage::Unassigned)))
+                .select(moves::source.assume_not_null());
+            let undeleted = deletions::table
+                .filter(deletions::repository_id.eq(repository).and(deletions::done_at.is_null()))
+                .select(deletions::storage);
+            let elsewhere: Vec<Storage> = leaving.union(undeleted).load(conn)?;
             hosts.extend(row.replicas.into_keys().chain(row.assignments).chain(elsewhere));
-            let epoch = next_epoch(connection, op)?;
+            let epoch = next_epoch(conn)?;
             for storage in &hosts {
-                execute(connection, delete_later(repository, storage, Some(epoch), millis(delay)))?;
+                delete_later(conn, repository, storage, Some(epoch), millis(delay))?;
             }
-            delete(connection, repository, &precondition)
+            super::repositories::delete(conn, repository, &precondition)
         })
     }
 
@@ -364,13 +411,17 @@ impl PlacementStore for SqliteStore {
         lease: Duration,
     ) -> Answer<'a, Vec<Deletion>> {
         let (op, nodes) = (StoreOp::Deletions, nodes.clone());
-        self.write(op, move |connection| {
-            let due: Vec<DeletionRow> =
-                document(connection, op, Statement::new(DUE).text(node_rows(&nodes)).bigint(limit.into()))?;
+        self.write(op, move |conn| {
+            let due = PendingDeletion::query()
+                .filter(node(deletions::virtual_storage, deletions::storage).eq_any(node_list(&nodes)))
+                .filter(deletions::due_at.le(Now))
+                .order(deletions::due_at)
+                .limit(limit.into())
+                .load(conn)?;
             let mut taken = Vec::new();
-            for mut one in due.into_iter().map(Deletion::from) {
-                if decide(connection, &mut one, &nodes, lease)? {
-                    taken.push(one);
+            for mut deletion in due.into_iter().map(Deletion::from) {
+                if decide(conn, &mut deletion, &nodes, lease)? {
+                    taken.push(deletion);
                 }
             }
             Ok(taken)
@@ -378,30 +429,42 @@ impl PlacementStore for SqliteStore {
     }
 
     fn deletions_end<'a>(&'a self, results: &'a [Deletion]) -> Answer<'a, ()> {
-        let ended = Statement::new(ENDED).text(Deletion::results(results)).bigint(millis(DELETION_PAUSE));
-        self.write(StoreOp::Deletions, move |connection| {
-            execute(connection, ended)?;
-            execute(connection, Statement::new(EXPIRED).bigint(millis(DELETION_KEPT))).map(drop)
+        let results = results.to_vec();
+        self.write(StoreOp::Deletions, move |conn| {
+            for Deletion { id, epoch, error, .. } in results {
+                let ended = (
+                    deletions::error.eq(error.as_deref().map(shortened)),
+                    deletions::due_at.eq(Now + millis(DELETION_PAUSE)),
+                    error.is_none().then_some(deletions::done_at.eq(Now.nullable())),
+                );
+                let is_current = deletions::epoch.nullable().eq(epoch).and(deletions::done_at.is_null());
+                update(deletions::table.find(id).filter(is_current)).set(ended).execute_cached(conn)?;
+            }
+            let is_expired = deletions::done_at.lt((Now - millis(DELETION_KEPT)).nullable());
+            delete(deletions::table.filter(is_expired)).execute(conn).map(drop)
         })
     }
 
     fn deletion_cancel<'a>(&'a self, repository: RepositoryId, storage: &'a Storage) -> Answer<'a, bool> {
-        let [fenced, unfenced] =
-            [FENCED, UNFENCED].map(|sql| Statement::new(sql).bigint(repository.0).text(storage.as_str()));
-        self.write(StoreOp::Deletions, move |connection| {
-            execute(connection, fenced)?;
-            Ok(execute(connection, unfenced)? == 0)
+        let storage = storage.clone();
+        self.write(StoreOp::Deletions, move |conn| {
+            let is_replica = deletions::repository_id.eq(repository).and(deletions::storage.eq(&storage));
+            let row = deletions::table.filter(is_replica.and(not(deletions::erases)));
+            // Until a newer epoch fences it off, an order that was sent may still reach the node.
+            let epoch = repositories::table.find(repository).select(repositories::primary_epoch).single_value();
+            delete(row.filter(deletions::epoch.nullable().lt(epoch))).execute(conn)?;
+            Ok(update(row).set(deletions::done_at.eq(ifnull(deletions::done_at, Now).nullable())).execute(conn)? == 0)
         })
     }
 
     fn deletions<'a>(&'a self, erasing: Option<(&'a VirtualStorage, &'a [RelativePath])>) -> Answer<'a, Vec<Deletion>> {
-        let (op, erasing) = (StoreOp::Placement, erasing.map(|(of, paths)| (of.clone(), paths.to_vec())));
-        self.read(op, move |connection| {
-            let read = match erasing {
-                Some((of, paths)) => Statement::new(ERASURES).text(of).text(encode(op, &paths)?),
-                None => Statement::new(DELETIONS),
-            };
-            Ok(document::<Vec<DeletionRow>>(connection, op, read)?.into_iter().map(Into::into).collect())
-        })
+        let pending = PendingDeletion::query().limit(1_000).into_boxed();
+        let query = match erasing {
+            Some((virtual_storage, paths)) => pending
+                .filter(deletions::erases.and(deletions::virtual_storage.eq(virtual_storage.clone())))
+                .filter(deletions::relative_path.eq_any(list(paths))),
+            None => pending.order((deletions::erases.desc(), deletions::error.is_null(), deletions::id)),
+        };
+        self.read(StoreOp::Placement, |conn| Ok(query.load(conn)?.into_iter().map(Deletion::from).collect()))
     }
 }

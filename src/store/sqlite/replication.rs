@@ -5,23 +5,31 @@
 
 use super::{
     SqliteStore,
-    error::Failure,
-    query::{Notice, Statement, active_mark, document, encode, execute, notify_repository, now, optional, text},
-    repository::{admitted, edit},
+    cache::notify_repository,
+    dsl::{ExecuteCached, Now, WasTried, has_path, ifnull, list, node, node_list, now},
+    error::bad_row,
+    health::is_registered,
+    listing::{Hosts, RawRepository, next_page, with_hosts},
+    repository::{edit, load},
+    schema::{replications as queue, repositories},
 };
 use crate::{
-    rules::ids::{NodeId, RepositoryId, Storage, VirtualStorage, Voter},
+    rules::ids::{Incarnation, NodeId, RepositoryId, Storage, VirtualStorage, Voter},
     store::{
-        Answer, ClaimedReplication, Outcome, ReplicationClaim, ReplicationId, ReplicationResult, ReplicationScan,
-        ReplicationStore, ReplicationsFound, StoreErrorKind, StoreOp, UnfinishedCopy,
+        Answer, ChangeKind, ClaimedReplication, Outcome, ReplicationClaim, ReplicationId, ReplicationResult,
+        ReplicationScan, ReplicationStore, ReplicationsFound, StoreOp, UnfinishedCopy,
         commit_rules::{Precondition, Repository},
-        replication::{
-            Capacity, RESUMED_MAX, URGENT, claim_without_reserve, decode_counts, decode_unfinished, millis, shortened,
-        },
+        models::{UnfinishedRow, by_node},
+        replication::{Capacity, RESUMED_MAX, URGENT, claim_without_reserve, millis, shortened},
     },
 };
-use diesel::SqliteConnection;
-use serde::Deserialize;
+use diesel::{
+    delete, dsl, insert_into,
+    prelude::*,
+    result::Error,
+    sql_types::{BigInt, Text},
+    update,
+};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -31,178 +39,155 @@ use std::{
 /// Maximum number of replicas per receiving node that one claim considers.
 const DEPTH: usize = 200;
 
-/// Whether the replica of a repository on a storage is marked for deletion.
-macro_rules! marked {
-    ($repository:literal, $storage:literal) => {
-        concat!(
-            "EXISTS (SELECT 1 FROM replication_queue WHERE ",
-            active_mark!(),
-            " AND json_extract(job, '$.repository_id') = +",
-            $repository,
-            " AND json_extract(job, '$.target_node_storage') = +",
-            $storage,
-            ")"
-        )
-    };
-}
-
-/// What the repositories of one page need, and what is queued for them. `$page` selects them.
-macro_rules! scan {
-    ($page:literal) => {
-        concat!(
-            "WITH page AS MATERIALIZED (SELECT repository_id, virtual_storage, generation FROM repositories WHERE ",
-            $page,
-            " ORDER BY repository_id LIMIT ?4), needed AS (SELECT p.repository_id, h.value AS target, ",
-            "(SELECT count(*) FROM storage_repositories AS s WHERE s.repository_id = p.repository_id ",
-            "AND s.generation = p.generation AND NOT ",
-            marked!("s.repository_id", "s.storage"),
-            ") AS copies FROM page AS p CROSS JOIN json_each(?2) AS h WHERE p.virtual_storage = ?1 AND p.generation >= 0 ",
-            "AND NOT EXISTS (SELECT 1 FROM storage_repositories AS s WHERE s.repository_id = p.repository_id ",
-            "AND s.storage = h.value AND s.generation >= p.generation) AND NOT ",
-            marked!("p.repository_id", "h.value"),
-            " AND (EXISTS (SELECT 1 FROM repository_assignments AS a WHERE a.repository_id = p.repository_id ",
-            "AND a.storage = h.value) OR NOT EXISTS (SELECT 1 FROM repository_assignments AS a ",
-            "WHERE a.repository_id = p.repository_id AND a.storage IN (SELECT value FROM json_each(?2))))) ",
-            "SELECT json_object('next', (SELECT max(repository_id) FROM page HAVING count(*) = ?4), ",
-            "'needed', json((SELECT json_group_array(json_array(repository_id, target, copies)) FROM needed ",
-            "WHERE copies > 0)), 'queued', json((SELECT json_group_array(json_array(id, q.repository_id, target, copies)) ",
-            "FROM page AS p CROSS JOIN replications AS q ON q.repository_id = p.repository_id ",
-            "WHERE q.virtual_storage = ?1))) AS document"
-        )
-    };
-}
-const SCAN: &str = scan!("repository_id > ?3");
-const SCAN_ONE: &str = scan!("repository_id > ?3 AND virtual_storage = ?1 AND relative_path = ?5");
-
-/// A repository, its target, and the number of replicas from which data can be copied.
-#[derive(Deserialize)]
-struct Page {
-    next: Option<RepositoryId>,
-    needed: Vec<(RepositoryId, String, i64)>,
-    queued: Vec<(i64, RepositoryId, String, i64)>,
-}
-
-/// The difference between what is needed and what is queued.
-struct Differences {
-    unneeded: Vec<i64>,
-    /// Queued replicas with another number of copies.
-    changed: Vec<(i64, i64)>,
-    new: Vec<(RepositoryId, String, i64)>,
-}
-
-impl Page {
-    fn differences(&self) -> Differences {
-        let mut new: BTreeMap<_, _> =
-            self.needed.iter().map(|(repository, target, copies)| ((*repository, target), *copies)).collect();
-        let (mut unneeded, mut changed) = (Vec::new(), Vec::new());
-        for (id, repository, target, copies) in &self.queued {
-            match new.remove(&(*repository, target)) {
-                None => unneeded.push(*id),
-                Some(current) if current != *copies && *copies != i64::from(URGENT) => changed.push((*id, current)),
-                Some(_) => {}
-            }
-        }
-        let new = new.into_iter().map(|((repository, target), copies)| (repository, target.clone(), copies)).collect();
-        Differences { unneeded, changed, new }
-    }
-}
-
-/// Stores the differences; returns the number of added replicas.
-fn store(
-    connection: &mut SqliteConnection,
-    virtual_storage: &VirtualStorage,
-    found: &Differences,
-) -> Result<usize, Failure> {
-    let op = StoreOp::ReplicationsFind;
-    let unneeded = concat!(
-        "DELETE FROM replications WHERE id IN (SELECT value FROM json_each(?1)) AND (supervisor IS NULL OR free_at <= ",
-        now!(),
-        ")"
-    );
-    execute(connection, Statement::new(unneeded).text(encode(op, &found.unneeded)?))?;
-    let changed = "UPDATE replications SET copies = c.value ->> 1 FROM json_each(?1) AS c \
-                   WHERE replications.id = c.value ->> 0";
-    execute(connection, Statement::new(changed).text(encode(op, &found.changed)?))?;
-    let new = "INSERT INTO replications (repository_id, virtual_storage, target, copies) \
-               SELECT r.repository_id, ?1, n.value ->> 1, n.value ->> 2 FROM json_each(?2) AS n \
-               CROSS JOIN repositories AS r ON r.repository_id = n.value ->> 0 WHERE TRUE ON CONFLICT DO NOTHING";
-    execute(connection, Statement::new(new).text(virtual_storage.as_str()).text(encode(op, &found.new)?))
-}
-
-/// A queued replica that no supervisor works on.
-#[derive(Deserialize)]
-struct Free {
+#[derive(HasQuery)]
+#[diesel(table_name = queue)]
+struct Queued {
     id: i64,
-    repository: RepositoryId,
+    repository_id: RepositoryId,
+    target: String,
+    /// The number of replicas from which data can be copied, or [`URGENT`].
     copies: i64,
+    #[diesel(deserialize_as = i64)]
     attempts: u32,
 }
 
-impl Free {
+impl Queued {
     fn is_urgent(&self) -> bool {
         self.copies == i64::from(URGENT)
     }
 }
 
+/// Who works on a queued replica, and until when. The default frees it; `free_at` alone is a pause.
+#[derive(Default, AsChangeset)]
+#[diesel(table_name = queue, treat_none_as_null = true)]
+struct Lease<'a> {
+    supervisor: Option<&'a str>,
+    incarnation: Option<Incarnation>,
+    source: Option<&'a Storage>,
+    set_at: Option<i64>,
+    free_at: Option<i64>,
+}
+
+impl Lease<'_> {
+    fn lasting(now: i64, time: Duration) -> Self {
+        Self { set_at: Some(now), free_at: Some(now + millis(time)), ..Self::default() }
+    }
+}
+
 /// Whether the claim or pause of a row is over, or was set before the clock was set back.
-macro_rules! over {
-    () => {
-        concat!("free_at <= ", now!(), " OR free_at IS NOT NULL AND set_at > ", now!(), " + 1000")
-    };
+#[dsl::auto_type]
+fn is_over() -> _ {
+    let is_ahead = queue::free_at.is_not_null().and(queue::set_at.gt((Now + 1_000_i64).nullable()));
+    queue::free_at.le(Now.nullable()).or(is_ahead)
 }
 
-/// Assignments that let a claim or pause last for so many milliseconds.
-macro_rules! lasting {
-    ($millis:literal) => {
-        concat!("set_at = ", now!(), ", free_at = ", now!(), " + ", $millis)
-    };
+#[dsl::auto_type(no_type_alias)]
+fn is_claimed_by<'a>(name: &'a str, incarnation: Incarnation) -> _ {
+    queue::supervisor.eq(name).and(queue::incarnation.eq(incarnation)).and(queue::free_at.gt(Now.nullable()))
 }
 
-/// Whether this supervisor could claim any. Without a lock, so that an idle cluster does not write.
-const ANY: &str = concat!(
-    "SELECT 'x' AS document WHERE EXISTS (SELECT 1 FROM replications WHERE ",
-    over!(),
-    ") OR EXISTS (SELECT 1 FROM json_each(?1) AS n CROSS JOIN replications AS q ON q.virtual_storage = ",
-    "n.value ->> 'virtual_storage' AND q.target = n.value ->> 'storage' WHERE q.free_at IS NULL)"
-);
+/// The difference between what a page of repositories needs and what is queued for it.
+#[derive(Default)]
+struct Differences {
+    unneeded: Vec<i64>,
+    /// Queued replicas with their new number of copies.
+    changed: Vec<Queued>,
+    /// The number of copies, by repository and target.
+    new: BTreeMap<(RepositoryId, String), i64>,
+    next: Option<RepositoryId>,
+}
 
-const RELEASE: &str = concat!(
-    "UPDATE replications SET free_at = NULL, supervisor = NULL, incarnation = NULL, source = NULL WHERE id IN ",
-    "(SELECT id FROM replications WHERE ",
-    over!(),
-    " LIMIT 1000)"
-);
+fn compare(conn: &mut SqliteConnection, scan: &ReplicationScan) -> QueryResult<Differences> {
+    let later = RawRepository::query().filter(repositories::repository_id.gt(scan.after));
+    let mut page = match &scan.only {
+        Some(path) => later.filter(has_path(&scan.virtual_storage, path)).load(conn)?,
+        None => later.order(repositories::repository_id).limit(scan.page().into()).load(conn)?,
+    };
+    let next = next_page(&page, scan.page().into()).filter(|_| scan.only.is_none());
+    page.retain(|row| row.virtual_storage == scan.virtual_storage.as_str());
+    let ids = list(page.iter().map(|row| row.repository_id));
 
-const CLAIMED: &str = "SELECT json_group_array(json_array(virtual_storage, target, source)) AS document \
-                       FROM replications WHERE supervisor IS NOT NULL";
+    let mut found = Differences { next, ..Differences::default() };
+    let configured: Vec<String> = scan.configured.iter().map(ToString::to_string).collect();
+    for (row, Hosts { replicas, marked, mut assigned }) in with_hosts(conn, page)? {
+        let Some(latest) = row.generation.filter(|latest| latest.0 >= 0) else { continue };
+        let copies = replicas.iter().map(|(host, held)| i64::from(*held == latest && !marked.contains(host))).sum();
+        // Without an assignment to a configured storage, all of them host the repository.
+        assigned.retain(|host| configured.contains(host));
+        for target in if assigned.is_empty() { &configured } else { &assigned } {
+            let is_current = replicas.iter().any(|(host, held)| host == target && *held >= latest);
+            if copies > 0 && !is_current && !marked.contains(target) {
+                found.new.insert((row.repository_id, target.clone()), copies);
+            }
+        }
+    }
+    for queued in Queued::query().filter(queue::repository_id.eq_any(ids)).load(conn)? {
+        match found.new.remove(&(queued.repository_id, queued.target.clone())) {
+            None => found.unneeded.push(queued.id),
+            Some(copies) if copies == queued.copies || queued.is_urgent() => {}
+            Some(copies) => found.changed.push(Queued { copies, ..queued }),
+        }
+    }
+    Ok(found)
+}
 
-const FREE: &str = "SELECT json_group_array(json_object('id', id, 'repository', repository_id, 'copies', copies, \
-                    'attempts', attempts)) AS document FROM (SELECT * FROM replications WHERE free_at IS NULL \
-                    AND virtual_storage = ?1 AND target = ?2 ORDER BY copies, id DESC LIMIT ?3)";
+/// Queues a replica, unless it is queued already or its repository is gone. Returns the number of added rows.
+pub(super) fn enqueue(conn: &mut SqliteConnection, id: RepositoryId, target: &str, copies: i64) -> QueryResult<usize> {
+    let row = (
+        repositories::repository_id,
+        repositories::virtual_storage,
+        target.into_sql::<Text>(),
+        copies.into_sql::<BigInt>(),
+    );
+    insert_into(queue::table)
+        .values(repositories::table.find(id).select(row))
+        .into_columns((queue::repository_id, queue::virtual_storage, queue::target, queue::copies))
+        .on_conflict_do_nothing()
+        .execute(conn)
+}
+
+pub(super) fn dequeue(conn: &mut SqliteConnection, id: RepositoryId, target: &Storage) -> QueryResult<usize> {
+    delete(queue::table.filter(queue::repository_id.eq(id).and(queue::target.eq(target)))).execute(conn)
+}
+
+/// Stores the differences; returns the number of added replicas.
+fn store(conn: &mut SqliteConnection, found: &Differences) -> QueryResult<usize> {
+    let is_unclaimed = queue::supervisor.is_null().or(queue::free_at.le(Now.nullable()));
+    delete(queue::table.filter(queue::id.eq_any(list(&found.unneeded)).and(is_unclaimed))).execute(conn)?;
+    for queued in &found.changed {
+        update(queue::table.find(queued.id)).set(queue::copies.eq(queued.copies)).execute_cached(conn)?;
+    }
+    found.new.iter().map(|((repository, target), copies)| enqueue(conn, *repository, target, *copies)).sum()
+}
 
 fn claim(
-    connection: &mut SqliteConnection,
+    conn: &mut SqliteConnection,
     claim: &ReplicationClaim,
     reserve: u32,
-) -> Result<Vec<(ClaimedReplication, bool)>, Failure> {
-    let op = StoreOp::ReplicationsClaim;
-    let current = "SELECT 'x' AS document FROM supervisors WHERE name = ?1 AND incarnation = ?2";
-    if text(connection, Statement::new(current).voter(&claim.voter))?.is_none() {
+) -> QueryResult<Vec<(ClaimedReplication, bool)>> {
+    if !is_registered(conn, &claim.voter)? {
         return Ok(Vec::new());
     }
-    execute(connection, Statement::new(RELEASE))?;
-    let claimed: Vec<(VirtualStorage, Storage, Storage)> = document(connection, op, Statement::new(CLAIMED))?;
-    let nodes =
-        |(vs, target, source): (VirtualStorage, _, _)| (NodeId::new(vs.clone(), target), NodeId::new(vs, source));
-    let mut capacity = Capacity::new(claim, reserve, claimed.into_iter().map(nodes));
-    let mut free: Vec<(&NodeId, Free)> = Vec::new();
+    let over = queue::table.filter(is_over()).select(queue::id).limit(1_000).into_boxed();
+    update(queue::table.filter(queue::id.eq_any(over))).set(Lease::default()).execute_cached(conn)?;
+
+    let ends = ((queue::virtual_storage, queue::target), (queue::virtual_storage, queue::source.assume_not_null()));
+    let transfers = queue::table.filter(queue::supervisor.is_not_null()).select(ends).load(conn)?;
+    let mut capacity = Capacity::new(claim, reserve, transfers);
+    let mut free: Vec<(&NodeId, Queued)> = Vec::new();
     for node in claim.nodes.iter().filter(|node| capacity.can_receive(node, true)) {
-        let queued = Statement::new(FREE).node(node).bigint(i64::try_from(DEPTH).unwrap_or(i64::MAX));
-        let queued: Vec<Free> = document(connection, op, queued)?;
+        let queued = Queued::query()
+            .filter(queue::free_at.is_null())
+            .filter(queue::virtual_storage.eq(&node.virtual_storage).and(queue::target.eq(&node.storage)))
+            .order((queue::copies, queue::id.desc()))
+            .limit(i64::try_from(DEPTH).unwrap_or(i64::MAX))
+            .load(conn)?;
         let fitting = queued.into_iter().filter(|queued| capacity.can_receive(node, queued.is_urgent()));
         free.extend(fitting.map(|queued| (node, queued)));
     }
     free.sort_by_key(|(_, queued)| (queued.copies, Reverse(queued.id)));
+
+    let now = now(conn)?;
     let (mut claimed, mut stuck) = (Vec::new(), Vec::new());
     for (target, queued) in free {
         if capacity.is_exhausted(queued.is_urgent()) {
@@ -211,36 +196,35 @@ fn claim(
         if !capacity.can_receive(target, queued.is_urgent()) {
             continue;
         }
-        let row = match admitted::<()>(connection, op, queued.repository, &Precondition::Nothing) {
-            Ok(row) => row.ok().filter(|row| row.needs_data(&target.storage)),
+        let row = match load(conn, queued.repository_id) {
+            Ok(row) => row.filter(|row| row.needs_data(&target.storage)),
             // A foreign writer's invalid name must not keep the others from being repaired.
-            Err(Failure::Store(error)) if matches!(error.kind(), StoreErrorKind::BadRow(_)) => {
+            Err(Error::DeserializationError(_)) => {
                 stuck.push(queued.id);
                 continue;
             }
             Err(failure) => return Err(failure),
         };
         let Some((row, generation)) = row.and_then(|row| row.generation.map(|generation| (row, generation))) else {
-            execute(connection, Statement::new("DELETE FROM replications WHERE id = ?1").bigint(queued.id))?;
+            delete(queue::table.find(queued.id)).execute(conn)?;
             continue;
         };
         let Some(source) = capacity.take(target, row.sources(), queued.is_urgent()) else {
             stuck.push(queued.id);
             continue;
         };
-        let take = concat!(
-            "UPDATE replications SET attempts = attempts + 1, supervisor = ?2, incarnation = ?3, source = ?4, ",
-            "first_try = COALESCE(first_try, ",
-            now!(),
-            "), ",
-            lasting!("?5"),
-            " WHERE id = ?1"
-        );
-        let take = Statement::new(take).bigint(queued.id).voter(&claim.voter).text(source.as_str());
-        execute(connection, take.bigint(millis(claim.lease)))?;
+        let lease = Lease {
+            supervisor: Some(claim.voter.name.as_str()),
+            incarnation: Some(claim.voter.incarnation),
+            source: Some(&source),
+            ..Lease::lasting(now, claim.lease)
+        };
+        let first_try = queue::first_try.eq(ifnull(queue::first_try, now).nullable());
+        let attempts = queue::attempts.eq(queue::attempts + 1);
+        update(queue::table.find(queued.id)).set((lease, first_try, attempts)).execute_cached(conn)?;
         let replica = ClaimedReplication {
             id: ReplicationId(queued.id),
-            repository: queued.repository,
+            repository: queued.repository_id,
             fence: row.fence(),
             virtual_storage: row.virtual_storage,
             relative_path: row.relative_path,
@@ -254,29 +238,23 @@ fn claim(
     }
     if claimed.is_empty() && stuck.len() >= DEPTH {
         // So many that nothing can be done about now would hide the others.
-        let pause =
-            concat!("UPDATE replications SET ", lasting!("10000"), " WHERE id IN (SELECT value FROM json_each(?1))");
-        execute(connection, Statement::new(pause).text(encode(op, &stuck)?))?;
+        let pause = Lease::lasting(now, Duration::from_secs(10));
+        update(queue::table.filter(queue::id.eq_any(list(stuck)))).set(pause).execute(conn)?;
     }
     Ok(claimed)
 }
 
 fn end(
-    connection: &mut SqliteConnection,
+    conn: &mut SqliteConnection,
     voter: &Voter,
     claimed: &ClaimedReplication,
     result: &ReplicationResult,
-) -> Result<bool, Failure> {
-    let op = StoreOp::ReplicationEnd;
-    let own = concat!(
-        "SELECT json_array(repository_id, target) AS document FROM replications ",
-        "WHERE id = ?1 AND supervisor = ?2 AND incarnation = ?3 AND free_at > ",
-        now!()
-    );
-    let own: Option<(RepositoryId, Storage)> =
-        optional(connection, op, Statement::new(own).bigint(claimed.id.0).voter(voter))?;
-    let Some((repository, target)) = own else { return Ok(false) };
-    let row = admitted::<()>(connection, op, repository, &Precondition::Nothing)?.ok();
+) -> QueryResult<bool> {
+    let own = Queued::query().find(claimed.id.0).filter(is_claimed_by(voter.name.as_str(), voter.incarnation));
+    let Some(own) = own.get_result(conn).optional()? else { return Ok(false) };
+    let repository = own.repository_id;
+    let target = Storage::new(own.target).map_err(bad_row)?;
+    let row = load(conn, repository)?;
     let counts = row.as_ref().is_some_and(|row| row.fence() == claimed.fence);
     let mut done = false;
     if counts && *result == ReplicationResult::Copied {
@@ -284,41 +262,40 @@ fn end(
             row.record_copy(&target, claimed.generation);
             Ok((row.sources().len(), !row.needs_data(&target)))
         };
-        if let Outcome::Done((copies, complete)) = edit(connection, op, repository, &Precondition::Nothing, record)? {
+        if let Outcome::Done((copies, complete)) = edit(conn, repository, &Precondition::Nothing, record)? {
             done = complete;
-            let others = "UPDATE replications SET copies = ?2 WHERE repository_id = ?1";
-            let copies = i64::try_from(copies).unwrap_or(i64::MAX);
-            execute(connection, Statement::new(others).bigint(repository.0).bigint(copies))?;
+            let copies = queue::copies.eq(i64::try_from(copies).unwrap_or(i64::MAX));
+            update(queue::table.filter(queue::repository_id.eq(repository))).set(copies).execute_cached(conn)?;
         }
     }
     if done {
-        execute(connection, Statement::new("DELETE FROM replications WHERE id = ?1").bigint(claimed.id.0))?;
+        delete(queue::table.find(claimed.id.0)).execute(conn)?;
         return Ok(true);
     }
     let (pause, why, attempts) = match result {
-        ReplicationResult::Copied if counts => (None, None, "0"),
-        ReplicationResult::Copied => (None, None, "attempts"),
+        ReplicationResult::Copied if counts => (None, None, 0),
+        ReplicationResult::Copied => (None, None, own.attempts),
         ReplicationResult::Failed { why, pause } => {
-            (Some(millis(*pause)).filter(|_| counts), Some(shortened(why)).filter(|why| !why.is_empty()), "attempts")
+            (counts.then_some(*pause), Some(shortened(why)).filter(|why| !why.is_empty()), own.attempts)
         }
-        ReplicationResult::Released => (None, None, "attempts - 1"),
+        ReplicationResult::Released => (None, None, own.attempts.saturating_sub(1)),
     };
-    let release = concat!(
-        "UPDATE replications SET supervisor = NULL, incarnation = NULL, source = NULL, ",
-        lasting!("?2"),
-        ", error = COALESCE(?3, error), attempts = CASE ?4 WHEN '0' THEN 0 WHEN 'attempts' THEN attempts ",
-        "ELSE attempts - 1 END, tries = tries + ?5 WHERE id = ?1"
+    let now = now(conn)?;
+    let released = (
+        pause.map_or_else(Lease::default, |pause| Lease::lasting(now, pause)),
+        why.map(|why| queue::error.eq(why)),
+        queue::attempts.eq(i64::from(attempts)),
+        queue::tries.eq(queue::tries + i32::from(result.is_attempt())),
     );
-    let release = Statement::new(release).bigint(claimed.id.0).optional_bigint(pause).optional_text(why).text(attempts);
-    execute(connection, release.bigint(result.is_attempt().into()))?;
+    update(queue::table.find(own.id)).set(released).execute_cached(conn)?;
     Ok(counts)
 }
 
 /// Ends the claims of replicas that were to receive data on this node.
-pub(super) fn lose_claims(connection: &mut SqliteConnection, node: &NodeId) -> Result<(), Failure> {
-    let lost = "UPDATE replications SET free_at = NULL, supervisor = NULL, incarnation = NULL, source = NULL \
-                WHERE supervisor IS NOT NULL AND virtual_storage = ?1 AND target = ?2";
-    execute(connection, Statement::new(lost).node(node)).map(drop)
+pub(super) fn lose_claims(conn: &mut SqliteConnection, node: &NodeId) -> QueryResult<()> {
+    let is_target = queue::virtual_storage.eq(&node.virtual_storage).and(queue::target.eq(&node.storage));
+    let claims = queue::table.filter(queue::supervisor.is_not_null().and(is_target));
+    update(claims).set(Lease::default()).execute(conn).map(drop)
 }
 
 impl ReplicationStore for SqliteStore {
@@ -326,33 +303,18 @@ impl ReplicationStore for SqliteStore {
         Box::pin(async move {
             let op = StoreOp::ReplicationsFind;
             let wanted = scan.clone();
-            let page: Page = self
-                .read(op, move |connection| {
-                    let page = i64::from(wanted.page());
-                    let ReplicationScan { virtual_storage, configured, only, after, limit: _ } = wanted;
-                    let read = Statement::new(if only.is_some() { SCAN_ONE } else { SCAN })
-                        .text(virtual_storage.as_str())
-                        .text(encode(op, &configured)?)
-                        .bigint(after.0)
-                        .bigint(page);
-                    document(connection, op, only.iter().fold(read, |read, path| read.text(path.as_str())))
-                })
-                .await?;
-            let next = page.next.filter(|_| scan.only.is_none());
-            let found = page.differences();
+            let found = self.read_snapshot(op, move |conn| compare(conn, &wanted)).await?;
+            let next = found.next;
             if found.unneeded.is_empty() && found.changed.is_empty() && found.new.is_empty() {
                 return Ok(ReplicationsFound { queued: 0, next });
             }
-            let virtual_storage = scan.virtual_storage.clone();
-            let queued = self.write(op, move |connection| store(connection, &virtual_storage, &found)).await?;
+            let queued = self.write(op, move |conn| store(conn, &found)).await?;
             Ok(ReplicationsFound { queued: u64::try_from(queued).unwrap_or(u64::MAX), next })
         })
     }
 
     fn replications_announce(&self, repository: RepositoryId) -> Answer<'_, ()> {
-        self.write(StoreOp::ReplicationsFind, move |connection| {
-            notify_repository(connection, Notice::Replicas, repository)
-        })
+        self.write(StoreOp::ReplicationsFind, move |conn| notify_repository(conn, ChangeKind::Replicas, repository))
     }
 
     fn replications_claim<'a>(&'a self, claim: &'a ReplicationClaim) -> Answer<'a, Vec<ClaimedReplication>> {
@@ -366,13 +328,15 @@ impl ReplicationStore for SqliteStore {
     ) -> Answer<'a, Vec<(ClaimedReplication, bool)>> {
         Box::pin(async move {
             let op = StoreOp::ReplicationsClaim;
-            let nodes = wanted.nodes.clone();
-            let any = self.read(op, move |connection| text(connection, Statement::new(ANY).text(encode(op, &nodes)?)));
-            if any.await?.is_none() {
+            // First without the lock, so that an idle cluster does not write.
+            let is_target = node(queue::virtual_storage, queue::target).eq_any(node_list(&wanted.nodes));
+            let free = queue::table.filter(queue::free_at.is_null().and(is_target));
+            let any = dsl::select(dsl::exists(queue::table.filter(is_over())).or(dsl::exists(free)));
+            if !self.read(op, |conn| any.get_result::<bool>(conn)).await? {
                 return Ok(Vec::new());
             }
             let wanted = wanted.clone();
-            self.write(op, move |connection| claim(connection, &wanted, reserve)).await
+            self.write(op, move |conn| claim(conn, &wanted, reserve)).await
         })
     }
 
@@ -381,34 +345,42 @@ impl ReplicationStore for SqliteStore {
         repository: RepositoryId,
         targets: &'a BTreeSet<Storage>,
     ) -> Answer<'a, bool> {
-        let (op, targets) = (StoreOp::ReplicationsFind, targets.clone());
-        self.write(op, move |connection| {
-            let first = "UPDATE replications SET copies = ?3, free_at = NULL WHERE repository_id = ?1 AND supervisor IS NULL \
-                         AND target IN (SELECT value FROM json_each(?2)) AND (copies <> ?3 OR free_at IS NOT NULL)";
-            let first = Statement::new(first).bigint(repository.0).text(encode(op, &targets)?).bigint(URGENT.into());
-            Ok(execute(connection, first)? > 0)
-        })
+        let urgent = i64::from(URGENT);
+        let prioritize = update(queue::table)
+            .filter(queue::repository_id.eq(repository).and(queue::target.eq_any(list(targets))))
+            .filter(queue::supervisor.is_null().and(queue::copies.ne(urgent).or(queue::free_at.is_not_null())))
+            .set((queue::copies.eq(urgent), Lease::default()));
+        self.write(StoreOp::ReplicationsFind, |conn| Ok(prioritize.execute_cached(conn)? > 0))
     }
 
     fn replications_resume<'a>(&'a self, virtual_storage: &'a VirtualStorage) -> Answer<'a, ()> {
-        let resume = "UPDATE replications SET free_at = NULL WHERE id IN (SELECT id FROM replications WHERE free_at IS NOT NULL \
-                      AND supervisor IS NULL AND virtual_storage = ?1 ORDER BY copies LIMIT ?2)";
-        let resume = Statement::new(resume).text(virtual_storage.as_str()).bigint(RESUMED_MAX.into());
-        self.write(StoreOp::ReplicationsFind, move |connection| execute(connection, resume).map(drop))
+        let paused = queue::table
+            .filter(queue::free_at.is_not_null().and(queue::supervisor.is_null()))
+            .filter(queue::virtual_storage.eq(virtual_storage.clone()))
+            .order(queue::copies)
+            .limit(RESUMED_MAX.into())
+            .select(queue::id);
+        let resume = update(queue::table.filter(queue::id.eq_any(paused.into_boxed()))).set(Lease::default());
+        self.write(StoreOp::ReplicationsFind, |conn| resume.execute(conn).map(drop))
     }
 
     fn replications_unfinished(&self, limit: u32) -> Answer<'_, Vec<UnfinishedCopy>> {
-        let list = concat!(
-            "SELECT json_group_array(json_array(repository_id, relative_path, virtual_storage, target, tries, ",
-            now!(),
-            " - first_try, error)) AS document FROM (SELECT q.*, r.relative_path FROM replications AS q ",
-            "CROSS JOIN repositories AS r USING (repository_id) WHERE tries > 0 AND first_try IS NOT NULL ",
-            "ORDER BY first_try LIMIT ?1)"
-        );
-        Box::pin(async move {
-            let (op, list) = (StoreOp::ReplicationsCount, Statement::new(list).bigint(limit.into()));
-            let listed = self.read(op, move |connection| text(connection, list)).await?;
-            decode_unfinished(op, listed.as_deref().unwrap_or("[]"))
+        let oldest = queue::table
+            .inner_join(repositories::table)
+            .filter(WasTried.and(queue::first_try.is_not_null()))
+            .order(queue::first_try)
+            .limit(limit.into())
+            .select((
+                queue::repository_id,
+                repositories::relative_path,
+                queue::virtual_storage,
+                queue::target,
+                queue::tries,
+                (Now - queue::first_try.assume_not_null()) * 1_000,
+                queue::error,
+            ));
+        self.read(StoreOp::ReplicationsCount, move |conn| {
+            Ok(oldest.load(conn)?.into_iter().filter_map(UnfinishedRow::read).collect())
         })
     }
 
@@ -418,21 +390,13 @@ impl ReplicationStore for SqliteStore {
         claims: &'a BTreeSet<ReplicationId>,
         lease: Duration,
     ) -> Answer<'a, BTreeSet<ReplicationId>> {
-        let (voter, claims) = (voter.clone(), claims.iter().map(|claim| claim.0).collect::<Vec<_>>());
-        self.write(StoreOp::ReplicationsRenew, move |connection| {
-            let op = StoreOp::ReplicationsRenew;
-            let own = concat!(
-                "SELECT json_group_array(id) AS document FROM replications WHERE id IN (SELECT value FROM json_each(?1)) ",
-                "AND supervisor = ?2 AND incarnation = ?3 AND free_at > ",
-                now!()
-            );
-            let own: Vec<i64> = document(connection, op, Statement::new(own).text(encode(op, &claims)?).voter(&voter))?;
-            let renew = concat!(
-                "UPDATE replications SET ",
-                lasting!("?2"),
-                " WHERE id IN (SELECT value FROM json_each(?1))"
-            );
-            execute(connection, Statement::new(renew).text(encode(op, &own)?).bigint(millis(lease)))?;
+        let voter = voter.clone();
+        let claims = queue::table.filter(queue::id.eq_any(list(claims.iter().map(|claim| claim.0))));
+        self.write(StoreOp::ReplicationsRenew, move |conn| {
+            let own = claims.filter(is_claimed_by(voter.name.as_str(), voter.incarnation));
+            let own: Vec<i64> = own.select(queue::id).load(conn)?;
+            let renewed = (queue::set_at.eq(Now.nullable()), queue::free_at.eq((Now + millis(lease)).nullable()));
+            update(queue::table.filter(queue::id.eq_any(list(&own)))).set(renewed).execute_cached(conn)?;
             Ok(own.into_iter().map(ReplicationId).collect())
         })
     }
@@ -444,16 +408,12 @@ impl ReplicationStore for SqliteStore {
         result: &'a ReplicationResult,
     ) -> Answer<'a, bool> {
         let (voter, claimed, result) = (voter.clone(), claimed.clone(), result.clone());
-        self.write(StoreOp::ReplicationEnd, move |connection| end(connection, &voter, &claimed, &result))
+        self.write(StoreOp::ReplicationEnd, move |conn| end(conn, &voter, &claimed, &result))
     }
 
     fn replications_count(&self) -> Answer<'_, BTreeMap<NodeId, u64>> {
-        let count = "SELECT json_group_array(json_array(virtual_storage, target, queued)) AS document FROM \
-                     (SELECT virtual_storage, target, count(*) AS queued FROM replications GROUP BY 1, 2)";
-        Box::pin(async move {
-            let op = StoreOp::ReplicationsCount;
-            let counted = self.read(op, move |connection| text(connection, Statement::new(count))).await?;
-            decode_counts(op, counted.as_deref().unwrap_or("[]"))
-        })
+        let groups = queue::table.group_by((queue::virtual_storage, queue::target));
+        let counts = groups.select((queue::virtual_storage, queue::target, dsl::count_star()));
+        self.read(StoreOp::ReplicationsCount, move |conn| counts.load(conn).map(by_node))
     }
 }

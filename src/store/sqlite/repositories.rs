@@ -2,175 +2,152 @@
 
 use super::{
     SqliteStore,
-    error::Failure,
+    cache::{notify, notify_repository},
+    dsl::{ExecuteCached, IsMark, JobRepository, Now, has_path},
+    epoch::next_epoch,
+    error::bad_row,
     listing,
-    query::{
-        Notice, Record, Statement, active_mark, decision_id, document, encode, execute, next_epoch, notify,
-        notify_repository, now, record_primary, text,
+    repository::{Decision, Owner, admitted, edit, record_primary, save, set_primary},
+    schema::{
+        replication_queue as jobs, replication_queue_job_lock as job_locks, repositories,
+        storage_repositories as replicas, storages,
     },
-    repository::{admitted, edit, save, set_primary},
 };
 use crate::{
     rules::{
         election::Fence,
         epoch::{Epoch, FactsVersion, Generation},
-        ids::{NodeId, RelativePath, RepositoryId, Storage, VirtualStorage, Voter},
+        ids::{DecisionId, NodeId, RelativePath, RepositoryId, Storage, VirtualStorage, Voter},
     },
     store::{
-        Acknowledged, Answer, AppliedWrite, Created, Deleted, NewRepository, Outcome, Refused, ReplicationStore,
-        RepositoryPage, RepositoryStore, StorageChange, StoreOp, WriteResult,
+        Acknowledged, Answer, AppliedWrite, ChangeKind, Created, Deleted, NewRepository, Outcome, Refused,
+        ReplicationStore, RepositoryPage, RepositoryStore, StorageChange, StoreOp, WriteResult,
         commit_rules::{Precondition, Repository, repository_edits},
         placement::PlacementStore,
     },
 };
-use diesel::SqliteConnection;
+use diesel::{
+    dsl::{exists, select},
+    insert_into,
+    prelude::*,
+    update,
+};
 use std::collections::BTreeSet;
 
 /// Whether a repository other than `except`, or one of its replicas, has the path.
 fn path_is_taken(
-    connection: &mut SqliteConnection,
-    virtual_storage: &str,
+    conn: &mut SqliteConnection,
+    virtual_storage: &VirtualStorage,
     path: &RelativePath,
     except: i64,
-) -> Result<bool, Failure> {
-    let read = "SELECT 'x' AS document WHERE EXISTS (SELECT 1 FROM repositories WHERE virtual_storage = ?1 \
-                AND relative_path = ?2 AND repository_id <> ?3) OR EXISTS (SELECT 1 FROM storage_repositories \
-                WHERE virtual_storage = ?1 AND relative_path = ?2 AND repository_id <> ?3)";
-    let read = Statement::new(read).text(virtual_storage).text(path.as_str()).bigint(except);
-    Ok(text(connection, read)?.is_some())
+) -> QueryResult<bool> {
+    let other = repositories::table.filter(has_path(virtual_storage, path).and(repositories::repository_id.ne(except)));
+    let replica = replicas::table
+        .filter(replicas::virtual_storage.eq(virtual_storage).and(replicas::relative_path.eq(path)))
+        .filter(replicas::repository_id.ne(except));
+    select(exists(other).or(exists(replica))).get_result(conn)
 }
 
-pub(super) fn create(connection: &mut SqliteConnection, new: &NewRepository) -> Result<Outcome<Created>, Failure> {
-    let op = StoreOp::RepositoryCreate;
-    let virtual_storage = new.virtual_storage.as_str();
+pub(super) fn create(conn: &mut SqliteConnection, new: &NewRepository) -> QueryResult<Outcome<Created>> {
+    let NewRepository { virtual_storage, relative_path: path, .. } = new;
     // Ids start at 1, so 0 excludes none.
-    if path_is_taken(connection, virtual_storage, &new.relative_path, 0)? {
+    if path_is_taken(conn, virtual_storage, path, 0)? {
         return Ok(Outcome::Refused(Refused::PathTaken));
     }
-    if let Some(id) = new.id {
-        let read = "SELECT 'x' AS document FROM repositories WHERE repository_id = ?1";
-        if text(connection, Statement::new(read).bigint(id.0))?.is_some() {
-            return Ok(Outcome::Refused(Refused::IdTaken));
-        }
+    if let Some(id) = new.id
+        && select(exists(repositories::table.find(id))).get_result(conn)?
+    {
+        return Ok(Outcome::Refused(Refused::IdTaken));
     }
-    let epoch = new.primary.as_ref().map(|_| next_epoch(connection, op)).transpose()?;
+    let epoch = new.primary.as_ref().map(|_| next_epoch(conn)).transpose()?;
     // The facts version starts at the current time, so that a repository created again under its old id never reaches a
     // version that it had before. In microseconds: in milliseconds, frequent changes could move it ahead of the clock.
-    let row = concat!(
-        "INSERT INTO repositories (virtual_storage, relative_path, replica_path, repository_id, \"primary\", ",
-        "primary_epoch, generation, facts_version) VALUES (?1, ?2, ?3, ?4, ?5, ?6, 0, ",
-        now!(),
-        " * 1000)"
+    let row = (
+        repositories::facts_version.eq(Now * 1_000),
+        new.id.map(|id| repositories::repository_id.eq(id)),
+        repositories::virtual_storage.eq(virtual_storage),
+        repositories::relative_path.eq(path),
+        repositories::replica_path.eq(new.replica_path.as_deref().unwrap_or(path.as_str())),
+        repositories::primary.eq(&new.primary),
+        repositories::primary_epoch.eq(epoch),
+        repositories::generation.eq(0),
     );
-    let row = Statement::new(row)
-        .text(virtual_storage)
-        .text(new.relative_path.as_str())
-        .text(new.replica_path.as_deref().unwrap_or(new.relative_path.as_str()))
-        .optional_bigint(new.id.map(|id| id.0))
-        .optional_text(new.primary.as_ref().map(Storage::as_str))
-        .optional_bigint(epoch.map(Epoch::to_i64));
-    execute(connection, row)?;
-    let read = "SELECT CAST(repository_id AS TEXT) AS document FROM repositories \
-                WHERE virtual_storage = ?1 AND relative_path = ?2";
-    let read = Statement::new(read).text(virtual_storage).text(new.relative_path.as_str());
-    let repository: RepositoryId = document(connection, op, read)?;
-    let bound = |sql, storages: &Vec<Storage>| -> Result<Statement, Failure> {
-        let statement = Statement::new(sql).text(virtual_storage).text(new.relative_path.as_str());
-        Ok(statement.bigint(repository.0).text(encode(op, storages)?))
-    };
-    let replicas = "INSERT INTO storage_repositories (virtual_storage, relative_path, repository_id, storage, generation) \
-                    SELECT DISTINCT ?1, ?2, ?3, value, 0 FROM json_each(?4)";
-    execute(connection, bound(replicas, &new.replicas)?)?;
-    let assignments = "INSERT INTO repository_assignments (virtual_storage, relative_path, repository_id, storage) \
-                       SELECT DISTINCT ?1, ?2, ?3, value FROM json_each(?4)";
-    execute(connection, bound(assignments, &new.assignments)?)?;
+    insert_into(repositories::table).values(row).execute_cached(conn)?;
+    let created = repositories::table.filter(has_path(virtual_storage, path));
+    let repository = created.select(repositories::repository_id).get_result(conn)?;
+
+    let owner = Owner { id: repository, virtual_storage, path };
+    new.replicas.iter().try_for_each(|storage| owner.set_replica(conn, storage, Generation(0)))?;
+    BTreeSet::from_iter(&new.assignments).into_iter().try_for_each(|storage| owner.assign(conn, storage))?;
     if let Some(epoch) = epoch {
-        record_primary(connection, repository, epoch, (None, new.primary.as_ref()), None)?;
+        record_primary(conn, repository, epoch, (None, new.primary.as_ref()), None)?;
     }
     Ok(Outcome::Done(Created { repository, epoch }))
 }
 
 pub(super) fn delete(
-    connection: &mut SqliteConnection,
+    conn: &mut SqliteConnection,
     id: RepositoryId,
     precondition: &Precondition,
-) -> Result<Outcome<Deleted>, Failure> {
-    let row = match admitted(connection, StoreOp::RepositoryDelete, id, precondition)? {
+) -> QueryResult<Outcome<Deleted>> {
+    let row = match admitted(conn, id, precondition)? {
         Ok(row) => row,
         Err(rejection) => return Ok(rejection),
     };
     // Before the row is deleted, because the notice contains its path.
-    notify_repository(connection, Notice::Primaries, id)?;
-    notify_repository(connection, Notice::Replicas, id)?;
+    notify_repository(conn, ChangeKind::Primaries, id)?;
+    notify_repository(conn, ChangeKind::Replicas, id)?;
     // An active mark would apply to the next repository with this id. Locks refer to jobs, so they are deleted first.
-    for marks in [
-        concat!(
-            "DELETE FROM replication_queue_job_lock WHERE job_id IN (SELECT id FROM replication_queue WHERE ",
-            active_mark!(),
-            " AND json_extract(job, '$.repository_id') = ?1)"
-        ),
-        concat!(
-            "DELETE FROM replication_queue WHERE ",
-            active_mark!(),
-            " AND json_extract(job, '$.repository_id') = ?1"
-        ),
-        // Also deletes replicas and assignments.
-        "DELETE FROM repositories WHERE repository_id = ?1",
-    ] {
-        execute(connection, Statement::new(marks).bigint(id.0))?;
-    }
+    let marks = jobs::table.filter(IsMark.and(JobRepository.eq(id)));
+    diesel::delete(job_locks::table.filter(job_locks::job_id.eq_any(marks.select(jobs::id)))).execute(conn)?;
+    diesel::delete(marks).execute(conn)?;
+    // Also deletes replicas and assignments.
+    diesel::delete(repositories::table.find(id)).execute(conn)?;
     Ok(Outcome::Done(Deleted { replica_path: row.replica_path, storages: row.replicas.into_keys().collect() }))
 }
 
 fn rename(
-    connection: &mut SqliteConnection,
+    conn: &mut SqliteConnection,
     id: RepositoryId,
     precondition: &Precondition,
     to: &RelativePath,
-) -> Result<Outcome<()>, Failure> {
-    let op = StoreOp::RepositoryRename;
-    let row = match admitted(connection, op, id, precondition)? {
+) -> QueryResult<Outcome<()>> {
+    let row = match admitted(conn, id, precondition)? {
         Ok(row) => row,
         Err(rejection) => return Ok(rejection),
     };
-    let taken = path_is_taken(connection, row.virtual_storage.as_str(), to, id.0)?;
-    edit(connection, op, id, precondition, |row| row.rename(to, taken))
+    let taken = path_is_taken(conn, &row.virtual_storage, to, id.0)?;
+    edit(conn, id, precondition, |row| row.rename(to, taken))
 }
 
 fn make_authoritative(
-    connection: &mut SqliteConnection,
+    conn: &mut SqliteConnection,
     id: RepositoryId,
     storage: &Storage,
     expected: FactsVersion,
     operator: &Voter,
-) -> Result<Outcome<Epoch>, Failure> {
-    let op = StoreOp::AuthoritativeSet;
-    let before = match admitted(connection, op, id, &Precondition::Unchanged(expected))? {
+) -> QueryResult<Outcome<Epoch>> {
+    let before = match admitted(conn, id, &Precondition::Unchanged(expected))? {
         Ok(row) => row,
         Err(rejection) => return Ok(rejection),
     };
     let mut after = before.clone();
     after.make_authoritative(storage);
     after.primary = Some(storage.clone());
-    save(connection, op, id, &before, &after)?;
-    let decision = decision_id(op)?;
-    let record = Record { id: &decision, kind: "authoritative", why: "authoritative", by: operator, evidence: "{}" };
-    set_primary(connection, op, id, (before.primary.as_ref(), Some(storage)), Some(&record)).map(Outcome::Done)
+    save(conn, id, &before, &after)?;
+    let decision = DecisionId::new(uuid::Uuid::new_v4().to_string()).map_err(bad_row)?;
+    let record = Decision { id: &decision, kind: "authoritative", why: "authoritative", by: operator, evidence: "{}" };
+    set_primary(conn, id, (before.primary.as_ref(), Some(storage)), Some(&record)).map(Outcome::Done)
 }
 
-pub(super) fn update_storage(
-    connection: &mut SqliteConnection,
-    node: &NodeId,
-    change: StorageChange,
-) -> Result<(), Failure> {
-    let upsert = "INSERT INTO storages AS s (virtual_storage, storage, priority, draining) \
-                  VALUES (?1, ?2, COALESCE(?3, 100), COALESCE(?4, 0)) ON CONFLICT (virtual_storage, storage) DO UPDATE \
-                  SET priority = COALESCE(?3, s.priority), draining = COALESCE(?4, s.draining), \
-                  draining_until = CASE WHEN ?4 IS NULL THEN s.draining_until END";
-    let upsert = Statement::new(upsert).node(node);
-    execute(connection, upsert.optional_integer(change.priority).optional_bool(change.draining))?;
-    let key = encode(StoreOp::StorageUpdate, &serde_json::json!({ "virtual_storage": node.virtual_storage }))?;
-    notify(connection, Notice::Primaries, key)
+pub(super) fn update_storage(conn: &mut SqliteConnection, node: &NodeId, change: StorageChange) -> QueryResult<()> {
+    let key = (storages::virtual_storage.eq(&node.virtual_storage), storages::storage.eq(&node.storage));
+    insert_into(storages::table).values(key).on_conflict_do_nothing().execute(conn)?;
+    let priority = change.priority.map(|priority| storages::priority.eq(priority));
+    let drain = change.draining.map(|drains| (storages::draining.eq(drains), storages::draining_until.eq(None::<i64>)));
+    let row = storages::table.find((&node.virtual_storage, &node.storage));
+    update(row).set((priority, drain)).execute(conn).optional_empty_changeset()?;
+    notify(conn, ChangeKind::Primaries, serde_json::json!({ "virtual_storage": node.virtual_storage }))
 }
 
 impl RepositoryStore for SqliteStore {
@@ -178,14 +155,14 @@ impl RepositoryStore for SqliteStore {
 
     fn writes_acknowledge<'a>(&'a self, writes: &'a [AppliedWrite]) -> Answer<'a, Option<Vec<Outcome<WriteResult>>>> {
         let (op, writes) = (StoreOp::WritesAcknowledge, writes.to_vec());
-        self.write(op, move |connection| {
+        self.write(op, move |conn| {
             let mut outcomes = Vec::with_capacity(writes.len());
             // The row of a busy repository is read and written once for all of its consecutive writes.
             for run in writes.chunk_by(|one, next| (one.repository, &one.fence) == (next.repository, &next.fence)) {
                 let Some(AppliedWrite { repository, fence, .. }) = run.first() else { continue };
                 let acknowledge =
                     |row: &mut Repository| Ok(run.iter().map(|write| row.acknowledge(write)).collect::<Vec<_>>());
-                match edit(connection, op, *repository, &Precondition::Fence(Some(fence.clone())), acknowledge)? {
+                match edit(conn, *repository, &Precondition::Fence(Some(fence.clone())), acknowledge)? {
                     Outcome::Done(results) => {
                         outcomes.extend(
                             results.into_iter().map(|result| result.map_or_else(Outcome::Refused, Outcome::Done)),
@@ -203,7 +180,7 @@ impl RepositoryStore for SqliteStore {
 
     fn repository_create<'a>(&'a self, new: &'a NewRepository) -> Answer<'a, Outcome<Created>> {
         let new = new.clone();
-        self.write(StoreOp::RepositoryCreate, move |connection| create(connection, &new))
+        self.write(StoreOp::RepositoryCreate, move |conn| create(conn, &new))
     }
 
     fn repository_delete<'a>(
@@ -212,13 +189,11 @@ impl RepositoryStore for SqliteStore {
         fence: Option<&'a Fence>,
     ) -> Answer<'a, Outcome<Deleted>> {
         let precondition = Precondition::Fence(fence.cloned());
-        self.write(StoreOp::RepositoryDelete, move |connection| delete(connection, repository, &precondition))
+        self.write(StoreOp::RepositoryDelete, move |conn| delete(conn, repository, &precondition))
     }
 
     fn repository_discard(&self, repository: RepositoryId) -> Answer<'_, Outcome<Deleted>> {
-        self.write(StoreOp::RepositoryDelete, move |connection| {
-            delete(connection, repository, &Precondition::Unwritten)
-        })
+        self.write(StoreOp::RepositoryDelete, move |conn| delete(conn, repository, &Precondition::Unwritten))
     }
 
     fn repository_rename<'a>(
@@ -228,7 +203,7 @@ impl RepositoryStore for SqliteStore {
         to: &'a RelativePath,
     ) -> Answer<'a, Outcome<()>> {
         let (precondition, to) = (Precondition::Fence(fence.cloned()), to.clone());
-        self.write(StoreOp::RepositoryRename, move |connection| rename(connection, repository, &precondition, &to))
+        self.write(StoreOp::RepositoryRename, move |conn| rename(conn, repository, &precondition, &to))
     }
 
     fn authoritative_set<'a>(
@@ -239,8 +214,8 @@ impl RepositoryStore for SqliteStore {
         operator: &'a Voter,
     ) -> Answer<'a, Outcome<Epoch>> {
         let (storage, operator) = (storage.clone(), operator.clone());
-        self.write(StoreOp::AuthoritativeSet, move |connection| {
-            make_authoritative(connection, repository, &storage, expected, &operator)
+        self.write(StoreOp::AuthoritativeSet, move |conn| {
+            make_authoritative(conn, repository, &storage, expected, &operator)
         })
     }
 
@@ -251,12 +226,12 @@ impl RepositoryStore for SqliteStore {
         limit: u32,
     ) -> Answer<'a, Option<RepositoryPage>> {
         let of = virtual_storage.clone();
-        self.read(StoreOp::RepositoriesPage, move |connection| listing::page(connection, &of, after, limit).map(Some))
+        self.read_snapshot(StoreOp::RepositoriesPage, move |conn| listing::page(conn, &of, after, limit).map(Some))
     }
 
     fn storage_update<'a>(&'a self, node: &'a NodeId, change: StorageChange) -> Answer<'a, ()> {
         let node = node.clone();
-        self.write(StoreOp::StorageUpdate, move |connection| update_storage(connection, &node, change))
+        self.write(StoreOp::StorageUpdate, move |conn| update_storage(conn, &node, change))
     }
 
     fn placement_store(&self) -> Option<&dyn PlacementStore> {

@@ -14,6 +14,7 @@ pub(super) mod encryption;
 pub(super) mod losses;
 pub(super) mod newest;
 pub(super) mod pool;
+pub(super) mod request;
 mod retries;
 pub(super) mod row;
 pub(super) mod servers;
@@ -21,62 +22,47 @@ pub(super) mod socket;
 pub(super) mod verifier;
 pub(super) mod wire;
 
-use super::{PostgresOptions, errors, read};
+use super::{PostgresOptions, errors};
 use crate::store::{
     StoreError, StoreErrorKind, StoreOp,
-    statement::{Bind, Document, Statement},
+    statement::{Document, Statement},
 };
 use address::Schema;
 use connect::{Opened, Wire, drive_while};
 use futures_util::{TryStreamExt, future::join3};
 use losses::{LastOpen, Losses};
 use newest::{ConnectedServer, MOVED, ServerAnswer};
+use request::Request;
 use row::ResultRow;
 use socket::ReadRequest;
 use std::{
     collections::BTreeMap,
-    error::Error,
+    pin::pin,
     sync::Arc,
     task::{Context, Waker},
     time::Duration,
 };
 use tokio::sync::OwnedSemaphorePermit;
-use tokio_postgres::{
-    Client, Row,
-    types::{IsNull, ToSql, Type, private::BytesMut, to_sql_checked},
-};
+use tokio_postgres::{Client, types::Type};
 
-impl ToSql for Bind {
-    fn to_sql(&self, ty: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
-        match self {
-            Bind::Text(value) => value.to_sql(ty, out),
-            Bind::OptionalText(value) => value.to_sql(ty, out),
-            Bind::BigInt(value) => value.to_sql(ty, out),
-            Bind::OptionalBigInt(value) => value.to_sql(ty, out),
-            Bind::OptionalInteger(value) => value.to_sql(ty, out),
-            Bind::OptionalBool(value) => value.to_sql(ty, out),
-        }
-    }
-    fn accepts(_: &Type) -> bool {
-        true
-    }
-    to_sql_checked!();
+pub(super) struct Response {
+    pub(super) rows: Vec<ResultRow>,
+    pub(super) affected: usize,
 }
 
-fn type_of(bind: &Bind) -> Type {
-    match bind {
-        Bind::Text(_) | Bind::OptionalText(_) => Type::TEXT,
-        Bind::BigInt(_) | Bind::OptionalBigInt(_) => Type::INT8,
-        Bind::OptionalInteger(_) => Type::INT4,
-        Bind::OptionalBool(_) => Type::BOOL,
+impl Response {
+    /// The document in the first row; `None` if there is no row or it is NULL.
+    pub(super) fn document(&self, op: StoreOp) -> Result<Option<String>, StoreError> {
+        let document = self.rows.first().map_or(Ok(None), |row| row.read().map(|row: Document| row.document));
+        document.map_err(|error| StoreError::with_source(op, StoreErrorKind::BadRow(error.to_string()), error))
     }
 }
 
 /// Time limit for an empty statement that checks whether a connection is dead.
 const CHECK_LIMIT: Duration = Duration::from_secs(1);
 
-/// Prepared statements by the address of their text, which is a constant. Comparing the texts would be slower.
-type Prepared = BTreeMap<(usize, usize), tokio_postgres::Statement>;
+/// Prepared statements by their text. No text contains values or grows with them, so they are few.
+type Prepared = BTreeMap<String, tokio_postgres::Statement>;
 
 pub(super) struct Connection {
     /// `None` while the connection is being dropped.
@@ -138,25 +124,36 @@ impl Connection {
         self.last_open.record_loss();
     }
 
-    /// Sends a statement and returns its first row. `time_limit` replaces `statement_timeout`.
-    pub(super) async fn ask(
+    /// Sends a statement and returns its document.
+    pub(super) async fn document(
         &mut self,
         op: StoreOp,
         statement: &Statement,
         options: &PostgresOptions,
+    ) -> Result<Option<String>, StoreError> {
+        let request = Request::new(op, statement)?;
+        self.ask(op, &request, options, None).await?.document(op)
+    }
+
+    /// Sends a statement. `time_limit` replaces `statement_timeout`.
+    pub(super) async fn ask(
+        &mut self,
+        op: StoreOp,
+        request: &Request,
+        options: &PostgresOptions,
         time_limit: Option<Duration>,
-    ) -> Result<Option<ResultRow>, StoreError> {
+    ) -> Result<Response, StoreError> {
         let transaction = |connection: &Self| {
             (connection.pooled || time_limit.is_some()).then(|| connection.transaction(options, time_limit))
         };
         // Preparing a statement also takes locks, so with `time_limit` it happens within that limit.
         let prepares = time_limit.is_none();
-        let answer = self.send(op, statement, transaction(self), prepares).await;
+        let answer = self.send(op, request, transaction(self), prepares).await;
         if !answer.as_ref().is_err_and(|error| error.cause().is_some_and(|cause| cause.is::<OtherServer>())) {
             return answer;
         }
         self.compare_server(op).await?;
-        self.send(op, statement, transaction(self), prepares).await
+        self.send(op, request, transaction(self), prepares).await
     }
 
     /// Accepts the server to which a pooler leads now, or closes the connection if that one is out of date.
@@ -174,11 +171,11 @@ impl Connection {
     pub(super) async fn send_unprepared(
         &mut self,
         op: StoreOp,
-        statement: &Statement,
+        request: &Request,
         options: &PostgresOptions,
     ) -> Result<(), StoreError> {
         let transaction = self.pooled.then(|| self.transaction(options, None));
-        self.send(op, statement, transaction, false).await.map(drop)
+        self.send(op, request, transaction, false).await.map(drop)
     }
 
     /// Starts a transaction that sets all settings for itself only. Behind a pooler it fails on another server.
@@ -190,15 +187,15 @@ impl Connection {
     async fn send(
         &mut self,
         op: StoreOp,
-        statement: &Statement,
+        request: &Request,
         transaction: Option<String>,
         prepares: bool,
-    ) -> Result<Option<ResultRow>, StoreError> {
+    ) -> Result<Response, StoreError> {
         let Some(client) = &self.client else { return Err(StoreError::new(op, StoreErrorKind::ConnectionLost)) };
         let prepared = self.prepared.as_mut().filter(|_| prepares);
         // Held here, so that the socket closes if the caller is cancelled.
         let mut wire = std::mem::take(&mut self.wire);
-        let answer = drive_while(&mut wire, query(client, prepared, statement, transaction)).await;
+        let answer = drive_while(&mut wire, query(client, prepared, request, transaction)).await;
         let answer = answer.map_err(|error| match error.code() {
             // None of our statements divides.
             Some(code) if code.code() == MOVED => StoreError::with_source(op, StoreErrorKind::Unreachable, OtherServer),
@@ -212,7 +209,7 @@ impl Connection {
         if !matches!(kind, Some(StoreErrorKind::ConnectionLost | StoreErrorKind::ReadOnly)) {
             self.wire = wire;
         }
-        Ok(answer?.map(ResultRow::new))
+        answer
     }
 
     /// Starts a transaction that stays open until the connection is dropped, if `lock` returns `true` in it. A pooler
@@ -226,8 +223,7 @@ impl Connection {
     ) -> Result<bool, StoreError> {
         let pooled = std::mem::replace(&mut self.pooled, false);
         self.run(op, &format!("{begin}; {}", self.schema.search_path("SET LOCAL"))).await?;
-        let answer: Option<Document> = read(op, self.ask(op, lock, options, None).await?)?;
-        let held = answer.and_then(|row| row.document).as_deref() == Some("true");
+        let held = self.document(op, lock, options).await?.as_deref() == Some("true");
         if !held {
             self.run(op, "ROLLBACK").await?;
             self.pooled = pooled;
@@ -259,45 +255,30 @@ type QueryResult<T> = Result<T, tokio_postgres::Error>;
 async fn query(
     client: &Client,
     prepared: Option<&mut Prepared>,
-    statement: &Statement,
+    request: &Request,
     transaction: Option<String>,
-) -> QueryResult<Option<Row>> {
-    let (sql, binds) = statement.parts();
-    let known = match prepared {
-        None => None,
-        Some(prepared) => {
-            let key = (sql.as_ptr().addr(), sql.len());
-            let known = match prepared.get(&key) {
-                Some(known) => known.clone(),
-                None => {
-                    let types: Vec<Type> = binds.iter().map(type_of).collect();
-                    let known = client.prepare_typed(sql, &types).await?;
-                    prepared.insert(key, known.clone());
-                    known
-                }
-            };
-            Some(known)
-        }
-    };
-    let rows = async {
-        let rows = match known {
-            Some(known) => client.query_raw(&known, binds).await?,
-            None => client.query_typed_raw(sql, binds.iter().map(|bind| (bind, type_of(bind)))).await?,
+) -> QueryResult<Response> {
+    let Request { sql, types, values } = request;
+    let mut known = prepared.as_ref().and_then(|prepared| prepared.get(sql).cloned());
+    if let Some(prepared) = prepared.filter(|_| known.is_none()) {
+        let statement = client.prepare_typed(sql, types).await?;
+        prepared.insert(sql.clone(), statement.clone());
+        known = Some(statement);
+    }
+    let response = async {
+        let stream = match known {
+            Some(known) => client.query_raw(&known, values).await?,
+            None => client.query_typed_raw(sql, values.iter().zip(types.clone())).await?,
         };
-        rows.try_collect::<Vec<Row>>().await
+        let mut stream = pin!(stream);
+        let rows = stream.as_mut().map_ok(ResultRow::new).try_collect().await?;
+        Ok(Response { rows, affected: stream.rows_affected().unwrap_or(0).try_into().unwrap_or(usize::MAX) })
     };
-    let rows = match transaction {
-        None => rows.await?,
-        Some(begin) => {
-            // Sent in this order, all before the first answer arrives.
-            let (begun, rows, ended) = join3(client.batch_execute(&begin), rows, client.batch_execute("COMMIT")).await;
-            begun?;
-            let rows = rows?;
-            ended?;
-            rows
-        }
-    };
-    Ok(rows.into_iter().next())
+    let Some(begin) = transaction else { return response.await };
+    // Sent in this order, all before the first response arrives.
+    let (begun, response, ended) = join3(client.batch_execute(&begin), response, client.batch_execute("COMMIT")).await;
+    let response = begun.and(response)?;
+    ended.map(|()| response)
 }
 
 /// Whether a pooler keeps prepared statements. Such a pooler renames them, so that clients do not interfere.

@@ -1,4 +1,4 @@
-//! Lets diesel read rows of tokio-postgres, so that both SQL stores describe rows in the same way.
+//! Lets diesel read rows of tokio-postgres.
 
 use diesel::{
     deserialize::{self, FromSqlRow},

@@ -4,6 +4,7 @@
 //! rows. So this read returns single values, and for each list one array per column, all in the same order. Stamps are
 //! converted to ages here.
 
+use super::incumbent::{attributes, bad, name};
 use crate::rules::{
     election::{ElectionFacts, ReplicaFacts},
     epoch::{Epoch, Era, FactsVersion, Generation, Revision},
@@ -12,12 +13,7 @@ use crate::rules::{
     settings::Settings,
     time::{Age, DatabaseTime},
 };
-use crate::store::{
-    ElectionSnapshot, StoreError, StoreOp, StoredSettings, Target,
-    election::incumbent::{attributes, bad, name},
-    rows,
-    statement::Statement,
-};
+use crate::store::{ElectionSnapshot, StoreError, StoreOp, StoredSettings, Target, rows, statement::Statement};
 use diesel::{
     QueryableByName,
     data_types::PgTimestamp,

@@ -10,10 +10,8 @@
 
 use crate::rules::{epoch::Era, time::DatabaseTime};
 use crate::store::{
-    HistoryGap, HistoryPage, HistoryPosition, PrimaryChanged, StoreError, StoreOp,
-    election::history::{ChangedRow, is_expired},
-    postgres::PostgresStore,
-    statement::Statement,
+    HistoryGap, HistoryPage, HistoryPosition, PrimaryChanged, StoreError, StoreOp, election::history::is_expired,
+    models::ChangedRow, postgres::PostgresStore, statement::Statement,
 };
 use serde::{Deserialize, Serialize};
 
@@ -139,7 +137,7 @@ impl Position {
             };
         }
         let is_full = u32::try_from(changes.len()).is_ok_and(|read| read >= limit);
-        let last = changes.last().filter(|_| is_full).map(ChangedRow::epoch);
+        let last = changes.last().filter(|_| is_full).map(|change| change.epoch);
         let after = |epoch| {
             Position { place: place.clone(), since: self.since.clone(), until: Some((until.clone(), epoch)) }.text()
         };

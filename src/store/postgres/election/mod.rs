@@ -2,27 +2,25 @@
 
 pub(super) mod facts;
 mod history;
+mod incumbent;
 pub(super) mod shards;
 
-use super::PostgresStore;
+use super::{
+    PostgresStore,
+    dsl::{age, ago},
+    schema::{decisions, primary_changes},
+};
 use crate::rules::{election::Incumbent, epoch::Epoch, ids::RepositoryId};
 use crate::store::{
     Answer, CasOutcome, ElectionSnapshot, ElectionStore, FailoverPause, HistoryPage, HistoryPosition, PrimaryChange,
-    Proposal, StoreOp, Target, election::incumbent::IncumbentRow, replication::millis, rows::ChangeDoc,
+    Proposal, StoreOp, Target,
+    models::{HistoryRow, page_size},
     statement::Statement,
 };
+use diesel::prelude::*;
 use facts::FactsRow;
+use incumbent::IncumbentRow;
 use std::{sync::atomic::Ordering, time::Duration};
-
-const HISTORY: &str = "\
-SELECT coalesce(json_agg(json_build_object(
-    'epoch', c.epoch, 'previous', c.previous, 'current', c.current,
-    'age', quorate_micros(statement_timestamp() - c.at),
-    'why', d.why, 'supervisor', d.supervisor, 'evidence', d.evidence) ORDER BY c.epoch DESC), '[]')::text AS document
-FROM (SELECT * FROM primary_changes WHERE repository_id = $1
-        AND ($3 = 0 OR at <= statement_timestamp() - $3 * interval '1 millisecond')
-      ORDER BY epoch DESC LIMIT $2) c
-LEFT JOIN decisions d ON d.id = c.decision";
 
 impl ElectionStore for PostgresStore {
     fn election_facts<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<ElectionSnapshot>> {
@@ -86,12 +84,25 @@ impl ElectionStore for PostgresStore {
         until: Duration,
         limit: u32,
     ) -> Answer<'_, Vec<PrimaryChange>> {
-        let read = Statement::new(HISTORY).bigint(repository.0).bigint(i64::from(limit.clamp(1, 1_000)));
-        let read = read.bigint(millis(until));
-        Box::pin(async move {
-            let changes: Vec<ChangeDoc> = self.document(StoreOp::PrimaryHistory, read).await?;
-            Ok(changes.into_iter().map(PrimaryChange::from).collect())
-        })
+        let mut changes = primary_changes::table
+            .left_join(decisions::table)
+            .filter(primary_changes::repository_id.eq(repository))
+            .order(primary_changes::epoch.desc())
+            .limit(page_size(limit))
+            .select((
+                primary_changes::epoch,
+                primary_changes::previous,
+                primary_changes::current,
+                age(primary_changes::at),
+                decisions::why.nullable(),
+                decisions::supervisor.nullable(),
+                decisions::evidence.nullable(),
+            ))
+            .into_boxed();
+        if !until.is_zero() {
+            changes = changes.filter(primary_changes::at.le(ago(until)));
+        }
+        self.load_into::<HistoryRow, _>(StoreOp::PrimaryHistory, changes)
     }
 
     fn primary_changes<'a>(

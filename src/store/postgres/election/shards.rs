@@ -1,12 +1,19 @@
 //! One primary for a whole virtual storage: facts and commits.
 
 use crate::rules::{epoch::Epoch, ids::VirtualStorage};
-use crate::store::postgres::{PostgresStore, notifications::write_call};
+use crate::store::postgres::{
+    PostgresStore,
+    dsl::age,
+    notifications::write_call,
+    schema::{decisions, shard_changes},
+};
 use crate::store::{
     Answer, CasOutcome, PrimaryChange, ShardProposal, ShardSnapshot, ShardStore, StoreOp,
-    rows::{ChangeDoc, ShardDoc},
+    models::{HistoryRow, page_size},
+    rows::ShardDoc,
     statement::Statement,
 };
+use diesel::prelude::*;
 use std::sync::atomic::Ordering;
 
 /// One statement, hence one snapshot. Sums over the replicas without joining each to its repository; repositories
@@ -53,14 +60,6 @@ SELECT json_build_object(
 /// For a usual table of supervisors, and for a crowded one.
 const SHARD_FACTS: [&str; 2] = [shard_facts!("supervisors"), shard_facts!("quorate_supervisors()")];
 
-const HISTORY: &str = "\
-SELECT coalesce(json_agg(json_build_object(
-    'epoch', c.epoch, 'previous', c.previous, 'current', c.current,
-    'age', quorate_micros(statement_timestamp() - c.at),
-    'why', d.why, 'supervisor', d.supervisor, 'evidence', d.evidence) ORDER BY c.epoch DESC), '[]')::text AS document
-FROM (SELECT * FROM shard_changes WHERE virtual_storage = $1 ORDER BY epoch DESC LIMIT $2) c
-LEFT JOIN decisions d ON d.id = c.decision";
-
 impl ShardStore for PostgresStore {
     fn shard_facts<'a>(&'a self, virtual_storage: &'a VirtualStorage, lags: bool) -> Answer<'a, ShardSnapshot> {
         let statement = SHARD_FACTS[usize::from(self.crowded.load(Ordering::Relaxed))];
@@ -87,10 +86,20 @@ impl ShardStore for PostgresStore {
     }
 
     fn shard_history<'a>(&'a self, virtual_storage: &'a VirtualStorage, limit: u32) -> Answer<'a, Vec<PrimaryChange>> {
-        let read = Statement::new(HISTORY).text(virtual_storage.as_str()).bigint(i64::from(limit.clamp(1, 1_000)));
-        Box::pin(async move {
-            let changes: Vec<ChangeDoc> = self.document(StoreOp::ShardHistory, read).await?;
-            Ok(changes.into_iter().map(PrimaryChange::from).collect())
-        })
+        let changes = shard_changes::table
+            .left_join(decisions::table)
+            .filter(shard_changes::virtual_storage.eq(virtual_storage))
+            .order(shard_changes::epoch.desc())
+            .limit(page_size(limit))
+            .select((
+                shard_changes::epoch,
+                shard_changes::previous,
+                shard_changes::current,
+                age(shard_changes::at),
+                decisions::why.nullable(),
+                decisions::supervisor.nullable(),
+                decisions::evidence.nullable(),
+            ));
+        self.load_into::<HistoryRow, _>(StoreOp::ShardHistory, changes)
     }
 }

@@ -19,7 +19,7 @@ use super::{
         address::{Address, Schema},
         connect::Session,
     },
-    errors, read, rights,
+    errors, rights,
     rights::Refused,
 };
 use crate::store::{StoreError, StoreErrorKind, StoreOp, statement::Document, statement::Statement};
@@ -206,10 +206,7 @@ async fn read_status(connection: &mut Connection, options: &PostgresOptions) -> 
         .map(|known| (known.name().version().to_string(), known.name().to_string()))
         .collect();
     let op = StoreOp::Migrate;
-    let mut ask = async |statement| {
-        let row = connection.ask(op, &Statement::new(statement), options, None).await?;
-        Ok::<_, StoreError>(read::<Document>(op, row)?.and_then(|row| row.document))
-    };
+    let mut ask = async |sql| connection.document(op, &Statement::new(sql), options).await;
     let mut applied: BTreeSet<String> = match ask("SELECT to_regclass('__diesel_schema_migrations')::text AS document")
         .await?
     {

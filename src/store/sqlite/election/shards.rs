@@ -1,167 +1,148 @@
 //! One primary for a whole virtual storage: facts and commits.
 
+use crate::rules::{
+    election::{Lags, RecordedShard, ShardFacts},
+    epoch::Epoch,
+    health::consensus::HealthFacts,
+    ids::{Storage, VirtualStorage},
+};
 use crate::store::sqlite::{
     SqliteStore,
-    error::Failure,
-    query::{
-        Notice, Record, Statement, attributes, commit_context, committed, document, execute, next_epoch, notify, now,
-        optional, record_decision, snapshot, truth, vote,
-    },
+    cache::notify,
+    dsl::{DAY, Now, ifnull, sum},
+    epoch::{current_era, next_epoch},
+    repository::{Decision, record_decision},
+    schema::{decisions, node_status, repositories, shard_changes, shard_primaries, storage_repositories as replicas},
+    snapshot::{Snapshot, VoteRecord, commit_context, time},
 };
-use crate::{
-    rules::{
-        epoch::Epoch,
-        ids::{Storage, VirtualStorage},
-    },
-    store::{
-        Answer, CasOutcome, PrimaryChange, ShardProposal, ShardSnapshot, ShardStore, StoreOp,
-        commit_rules::CommitContext, election::raw_epoch, rows,
-    },
+use crate::store::{
+    Answer, CasOutcome, ChangeKind, PrimaryChange, ShardProposal, ShardSnapshot, ShardStore, StoreOp,
+    models::{HistoryRow, page_size},
 };
-use diesel::SqliteConnection;
-use serde::Deserialize;
+use diesel::{delete, insert_into, prelude::*, update};
 
-/// One statement, hence one snapshot. Sums over the replicas without joining each to its repository; repositories
-/// without a generation are few, so excluding them is cheap.
-const FACTS: &str = concat!(
-    "WITH now(ms) AS (SELECT ",
-    now!(),
-    ") SELECT json_object(",
-    snapshot!(),
-    ", 'virtual_storage', ?1, ",
-    "'recorded', json((SELECT json_object('storage', p.node_name, 'demoted', ",
-    truth!("p.demoted"),
-    ", 'epoch', p.epoch, 'elected_age', (now.ms - p.elected_at) * 1000) FROM shard_primaries AS p ",
-    "WHERE p.shard_name = ?1)), ",
-    attributes!(),
-    ", 'lags', json(CASE WHEN ?2 THEN json_object('expected', ",
-    "(SELECT SUM(generation + 1) FROM repositories WHERE virtual_storage = ?1), ",
-    "'held', json((SELECT json_group_array(json_object('storage', storage, 'held', held)) FROM (",
-    "SELECT storage, SUM(generation + 1) AS held FROM storage_repositories ",
-    "WHERE virtual_storage = ?1 AND repository_id NOT IN ",
-    "(SELECT repository_id FROM repositories WHERE virtual_storage = ?1 AND generation IS NULL) ",
-    "GROUP BY storage)))) END), ",
-    "'votes', json((SELECT json_group_array(",
-    vote!(),
-    " ORDER BY praefect_name, node_name) FROM node_status WHERE shard_name = ?1))) AS document FROM now"
-);
-
-/// What a commit depends on, read under the lock.
-const GUARD: &str = concat!(
-    "WITH now(ms) AS (SELECT ",
-    now!(),
-    ") SELECT json_object('primary', CASE WHEN p.demoted = 0 THEN p.node_name END, 'epoch', p.epoch, 'context', ",
-    commit_context!("?2"),
-    ") AS document FROM now, settings LEFT JOIN shard_primaries AS p ON p.shard_name = ?1"
-);
-
-#[derive(Deserialize)]
-struct Guard {
-    primary: Option<Storage>,
-    /// `None`: the virtual storage has no row.
-    #[serde(deserialize_with = "raw_epoch::optional")]
+/// An invalid storage name is an error, because that storage may be receiving writes.
+#[derive(HasQuery)]
+#[diesel(table_name = shard_primaries)]
+struct ShardPrimary {
+    node_name: Storage,
+    demoted: bool,
     epoch: Option<Epoch>,
-    context: CommitContext,
+    elected_at: i64,
 }
 
-fn compare_and_set(connection: &mut SqliteConnection, proposal: &ShardProposal) -> Result<CasOutcome, Failure> {
-    let op = StoreOp::ShardCas;
-    let ShardProposal { decision, virtual_storage, to, proposer, .. } = proposal;
-    let earlier =
-        "SELECT CAST(epoch AS TEXT) AS document FROM shard_changes WHERE decision = ?1 AND virtual_storage = ?2";
-    let earlier = Statement::new(earlier).text(decision.as_str()).text(virtual_storage.as_str());
-    if let Some(won) = committed(connection, op, earlier)? {
-        return Ok(won);
-    }
-    let guard = Statement::new(GUARD).text(virtual_storage.as_str()).text(proposer.name.as_str());
-    let Some(Guard { primary: previous, epoch, context }) = optional(connection, op, guard)? else {
-        return Ok(CasOutcome::Lost);
+fn recorded(conn: &mut SqliteConnection, shard: &VirtualStorage) -> QueryResult<Option<ShardPrimary>> {
+    ShardPrimary::query().filter(shard_primaries::shard_name.eq(shard)).get_result(conn).optional()
+}
+
+/// Sums over the replicas without joining each to its repository; repositories without a generation are few, so excluding
+/// them is cheap.
+fn read_lags(conn: &mut SqliteConnection, shard: &VirtualStorage) -> QueryResult<Lags> {
+    let all = repositories::table.filter(repositories::virtual_storage.eq(shard));
+    let unwritten = all.filter(repositories::generation.is_null()).select(repositories::repository_id);
+    let held: Vec<(String, i64)> = replicas::table
+        .filter(replicas::virtual_storage.eq(shard).and(replicas::repository_id.ne_all(unwritten)))
+        .group_by(replicas::storage)
+        .select((replicas::storage, ifnull(sum((replicas::generation + 1).nullable()), 0)))
+        .load(conn)?;
+    let held = held.into_iter().filter_map(|(storage, held)| Some((storage.parse().ok()?, held))).collect();
+    Ok(Lags { expected: all.select(sum(repositories::generation + 1)).get_result(conn)?, held })
+}
+
+fn read_facts(conn: &mut SqliteConnection, shard: VirtualStorage, lags: bool) -> QueryResult<ShardSnapshot> {
+    let snapshot = Snapshot::begin(conn)?;
+    let recorded = recorded(conn, &shard)?.map(|row| RecordedShard {
+        storage: row.node_name,
+        demoted: row.demoted,
+        epoch: row.epoch,
+        elected_age: snapshot.age(row.elected_at),
+    });
+    let votes = VoteRecord::query().filter(node_status::shard_name.eq(&shard));
+    let votes = votes.order((node_status::praefect_name, node_status::node_name)).load(conn)?;
+    let facts = ShardFacts {
+        cluster: snapshot.stored.cluster.clone(),
+        recorded,
+        era: current_era(conn)?,
+        at: time(snapshot.now),
+        attributes: snapshot.attributes(conn, &shard)?,
+        lags: lags.then(|| read_lags(conn, &shard)).transpose()?,
+        health: HealthFacts { votes: snapshot.votes(votes), supervisors: snapshot.supervisors(conn)? },
+        virtual_storage: shard,
     };
-    if !proposal.is_allowed(epoch, &context) {
+    Ok(ShardSnapshot { facts, settings: snapshot.stored })
+}
+
+fn compare_and_set(conn: &mut SqliteConnection, proposal: &ShardProposal) -> QueryResult<CasOutcome> {
+    let ShardProposal { decision, virtual_storage, to, proposer, why, evidence, .. } = proposal;
+    let history = shard_changes::table.filter(shard_changes::virtual_storage.eq(virtual_storage));
+    // The response to an earlier attempt may have been lost.
+    let earlier = history.filter(shard_changes::decision.eq(decision)).select(shard_changes::epoch);
+    if let Some(epoch) = earlier.get_result(conn).optional()? {
+        return Ok(CasOutcome::Won { epoch });
+    }
+    let previous = recorded(conn, virtual_storage)?;
+    let seen = previous.as_ref().and_then(|row| row.epoch);
+    if !commit_context(conn, proposer)?.is_some_and(|context| proposal.is_allowed(seen, &context)) {
         return Ok(CasOutcome::Lost);
     }
-    let epoch = next_epoch(connection, op)?;
-    let set = match to {
-        Some(storage) => Statement::new(concat!(
-            "INSERT INTO shard_primaries (shard_name, epoch, node_name, elected_by_praefect, elected_at, demoted) ",
-            "VALUES (?1, ?2, ?3, ?4, ",
-            now!(),
-            ", 0) ON CONFLICT (shard_name) DO UPDATE SET epoch = excluded.epoch, node_name = excluded.node_name, ",
-            "elected_by_praefect = excluded.elected_by_praefect, elected_at = excluded.elected_at, demoted = 0"
-        ))
-        .text(virtual_storage.as_str())
-        .bigint(epoch.to_i64())
-        .text(storage.as_str())
-        .text(proposer.name.as_str()),
-        None => Statement::new("UPDATE shard_primaries SET demoted = 1, epoch = ?2 WHERE shard_name = ?1")
-            .text(virtual_storage.as_str())
-            .bigint(epoch.to_i64()),
-    };
-    execute(connection, set)?;
-    record(connection, proposal, previous.as_ref(), epoch)?;
+
+    let epoch = next_epoch(conn)?;
+    let key = shard_primaries::shard_name.eq(virtual_storage);
+    let state = (shard_primaries::epoch.eq(epoch), shard_primaries::demoted.eq(to.is_none()));
+    if let Some(storage) = to {
+        let election = (shard_primaries::elected_by_praefect.eq(&proposer.name), shard_primaries::elected_at.eq(Now));
+        let row = (shard_primaries::node_name.eq(storage), state, election);
+        let insert = insert_into(shard_primaries::table).values((key, row));
+        insert.on_conflict(shard_primaries::shard_name).do_update().set(row).execute(conn)?;
+    } else {
+        update(shard_primaries::table.filter(key)).set(state).execute(conn)?;
+    }
+
+    let kind = if to.is_some() { "elect_shard" } else { "demote_shard" };
+    record_decision(conn, &Decision { id: decision, kind, why, by: proposer, evidence })?;
+    let change = (
+        shard_changes::epoch.eq(epoch),
+        shard_changes::virtual_storage.eq(virtual_storage),
+        shard_changes::previous.eq(previous.filter(|row| !row.demoted).map(|row| row.node_name)),
+        shard_changes::current.eq(to),
+        shard_changes::decision.eq(decision),
+        shard_changes::at.eq(Now),
+    );
+    insert_into(shard_changes::table).values(change).execute(conn)?;
+    // Old rows are deleted here, because the primary of a virtual storage rarely changes.
+    delete(history.filter(shard_changes::at.lt(Now - 30 * DAY))).execute(conn)?;
+    notify(conn, ChangeKind::Primaries, serde_json::json!({ "virtual_storage": virtual_storage }))?;
     Ok(CasOutcome::Won { epoch })
 }
 
-/// Stores a change: the decision, the history, and a row for the change feed.
-fn record(
-    connection: &mut SqliteConnection,
-    proposal: &ShardProposal,
-    previous: Option<&Storage>,
-    epoch: Epoch,
-) -> Result<(), Failure> {
-    let ShardProposal { decision, virtual_storage, to, proposer, why, evidence, .. } = proposal;
-    let kind = if to.is_some() { "elect_shard" } else { "demote_shard" };
-    record_decision(connection, &Record { id: decision, kind, why, by: proposer, evidence })?;
-    let history = Statement::new(concat!(
-        "INSERT INTO shard_changes (epoch, virtual_storage, previous, current, decision, at) VALUES (?1, ?2, ?3, ?4, ?5, ",
-        now!(),
-        ")"
-    ));
-    let history = history
-        .bigint(epoch.to_i64())
-        .text(virtual_storage.as_str())
-        .optional_text(previous.map(Storage::as_str))
-        .optional_text(to.as_ref().map(Storage::as_str))
-        .text(decision.as_str());
-    execute(connection, history)?;
-    // Old rows are deleted here, because the primary of a virtual storage rarely changes.
-    let old = concat!("DELETE FROM shard_changes WHERE virtual_storage = ?1 AND at < ", now!(), " - 30 * 86400000");
-    execute(connection, Statement::new(old).text(virtual_storage.as_str()))?;
-    let key = "SELECT json_object('virtual_storage', ?1) AS document";
-    let key = crate::store::sqlite::query::text(connection, Statement::new(key).text(virtual_storage.as_str()))?;
-    notify(connection, Notice::Primaries, key.unwrap_or_default())
-}
-
-const HISTORY: &str = concat!(
-    "WITH now(ms) AS (SELECT ",
-    now!(),
-    "), newest AS (SELECT * FROM shard_changes WHERE virtual_storage = ?1 ORDER BY epoch DESC LIMIT ?2) ",
-    "SELECT json_group_array(json_object('epoch', c.epoch, 'previous', c.previous, 'current', c.current, ",
-    "'age', (now.ms - c.at) * 1000, 'why', d.why, 'supervisor', d.supervisor, 'evidence', d.evidence) ",
-    "ORDER BY c.epoch DESC) AS document FROM now, newest AS c LEFT JOIN decisions AS d ON d.id = c.decision"
-);
-
 impl ShardStore for SqliteStore {
     fn shard_facts<'a>(&'a self, virtual_storage: &'a VirtualStorage, lags: bool) -> Answer<'a, ShardSnapshot> {
-        let op = StoreOp::ShardFacts;
-        let read = Statement::new(FACTS).text(virtual_storage.as_str()).optional_bool(Some(lags));
-        self.read(op, move |connection| {
-            let read: rows::ShardDoc = document(connection, op, read)?;
-            Ok(ShardSnapshot::from(read))
-        })
+        let shard = virtual_storage.clone();
+        self.read_snapshot(StoreOp::ShardFacts, move |conn| read_facts(conn, shard, lags))
     }
 
     fn shard_cas<'a>(&'a self, proposal: &'a ShardProposal) -> Answer<'a, CasOutcome> {
         let proposal = proposal.clone();
-        self.write(StoreOp::ShardCas, move |connection| compare_and_set(connection, &proposal))
+        self.write(StoreOp::ShardCas, move |conn| compare_and_set(conn, &proposal))
     }
 
     fn shard_history<'a>(&'a self, virtual_storage: &'a VirtualStorage, limit: u32) -> Answer<'a, Vec<PrimaryChange>> {
-        let op = StoreOp::ShardHistory;
-        let read = Statement::new(HISTORY).text(virtual_storage.as_str()).bigint(i64::from(limit.clamp(1, 1_000)));
-        self.read(op, move |connection| {
-            let changes: Vec<rows::ChangeDoc> = document(connection, op, read)?;
-            Ok(changes.into_iter().map(PrimaryChange::from).collect())
+        let changes = shard_changes::table
+            .left_join(decisions::table)
+            .filter(shard_changes::virtual_storage.eq(virtual_storage.clone()))
+            .order(shard_changes::epoch.desc())
+            .limit(page_size(limit))
+            .select((
+                shard_changes::epoch,
+                shard_changes::previous,
+                shard_changes::current,
+                (Now - shard_changes::at) * 1_000,
+                decisions::why.nullable(),
+                decisions::supervisor.nullable(),
+                decisions::evidence.nullable(),
+            ));
+        self.read(StoreOp::ShardHistory, |conn| {
+            Ok(changes.load::<HistoryRow>(conn)?.into_iter().map(Into::into).collect())
         })
     }
 }

@@ -14,21 +14,17 @@ use diesel::{
 };
 
 /// The error for an invalid value, with the name of its column.
-pub(in crate::store) fn bad(column: &'static str, why: impl std::fmt::Display) -> StoreError {
+pub(super) fn bad(column: &'static str, why: impl std::fmt::Display) -> StoreError {
     StoreError::new(StoreOp::ElectionFacts, StoreErrorKind::BadRow(format!("{column}: {why}")))
 }
 
 /// Returns the parsed name, or an error that names the column.
-pub(in crate::store) fn name<T>(column: &'static str, made: Result<T, InvalidName>) -> Result<T, StoreError> {
+pub(super) fn name<T>(column: &'static str, made: Result<T, InvalidName>) -> Result<T, StoreError> {
     made.map_err(|error| bad(column, error))
 }
 
 /// A storage's attributes, with defaults for missing values.
-pub(in crate::store) fn attributes(
-    priority: Option<i32>,
-    draining: Option<bool>,
-    penalised: Option<bool>,
-) -> StorageAttributes {
+pub(super) fn attributes(priority: Option<i32>, draining: Option<bool>, penalised: Option<bool>) -> StorageAttributes {
     let default = StorageAttributes::default();
     StorageAttributes {
         priority: priority.unwrap_or(default.priority),
@@ -38,7 +34,7 @@ pub(in crate::store) fn attributes(
 }
 
 #[derive(QueryableByName)]
-pub(in crate::store) struct IncumbentRow {
+pub(super) struct IncumbentRow {
     #[diesel(sql_type = Text)]
     cluster_id: String,
     #[diesel(sql_type = BigInt)]
@@ -70,7 +66,7 @@ pub(in crate::store) struct IncumbentRow {
 
 impl IncumbentRow {
     /// Converts the row, or returns an error that names the invalid column.
-    pub(in crate::store) fn into_incumbent(self) -> Result<Incumbent, StoreError> {
+    pub(super) fn into_incumbent(self) -> Result<Incumbent, StoreError> {
         let storage = name("primary", Storage::new(self.primary))?;
         let epoch = self.primary_epoch.map(Epoch::from_i64).transpose();
         Ok(Incumbent {
