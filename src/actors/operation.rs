@@ -14,7 +14,8 @@ where
 }
 
 /// Passes each call to the test, which decides when it returns, and what.
-#[cfg(all(test, feature = "testing"))]
+#[cfg(test)]
+#[cfg(feature = "testing")]
 pub(super) mod scripted {
     use super::*;
     use std::time::Duration;

@@ -4,7 +4,8 @@ mod deleter;
 mod mover;
 mod state;
 mod stored_nodes;
-#[cfg(all(test, feature = "testing"))]
+#[cfg(test)]
+#[cfg(feature = "testing")]
 mod tests;
 
 pub(crate) use deleter::{Deleter, DeleterConfig};

@@ -2,7 +2,8 @@
 
 mod control;
 mod table;
-#[cfg(all(test, feature = "testing"))]
+#[cfg(test)]
+#[cfg(feature = "testing")]
 mod tests;
 mod watcher;
 

@@ -13,7 +13,8 @@ mod plan;
 mod room;
 #[cfg(feature = "runtime")]
 pub(crate) mod schedule;
-#[cfg(all(test, feature = "runtime"))]
+#[cfg(test)]
+#[cfg(feature = "runtime")]
 mod schedule_tests;
 mod settings;
 mod step;
