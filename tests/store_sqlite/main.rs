@@ -6,6 +6,7 @@ mod drills;
 #[cfg(feature = "grpc")]
 mod eras;
 mod feed;
+mod foreign_rows;
 mod listing;
 mod opening;
 mod plans;

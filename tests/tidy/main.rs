@@ -25,7 +25,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("store::memory", &["rules", "store"]),
     ("support", &[]),
     ("store::postgres", &["rules", "store", "support"]),
-    ("store::sqlite", &["rules", "store"]),
+    ("store::sqlite", &["rules", "store", "support::causes"]),
     ("transport", &["rules", "support", "config", "renamed::transport"]),
     ("transport::grpc", &["rules", "support", "config", "transport", "fencing"]),
     ("fencing", &["rules", "support", "transport"]),

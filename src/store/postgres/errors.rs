@@ -3,7 +3,7 @@
 use super::connection::{encryption::NoTls, wire::SqlState};
 use crate::{
     store::{StoreError, StoreErrorKind, StoreOp},
-    support::tls,
+    support::{causes::Causes, tls},
 };
 use diesel::result::{DatabaseErrorKind, Error};
 
@@ -92,7 +92,7 @@ pub(super) fn of_query(op: StoreOp, error: Error, observed: Option<SqlState>, cl
         {
             StoreErrorKind::ConnectionLost
         }
-        (Error::DeserializationError(what), None) => StoreErrorKind::BadRow(what.to_string()),
+        (Error::DeserializationError(what), None) => StoreErrorKind::BadRow(Causes(what.as_ref()).to_string()),
         (_, None) if closed => StoreErrorKind::ConnectionLost,
         (_, None) => StoreErrorKind::Other,
     };

@@ -6,7 +6,10 @@
 //! test checks each text.
 
 use super::filesystem;
-use crate::store::{StoreError, StoreErrorKind, StoreOp};
+use crate::{
+    store::{StoreError, StoreErrorKind, StoreOp},
+    support::causes::Causes,
+};
 use diesel::result::{ConnectionError, Error as DieselError};
 use libsqlite3_sys as ffi;
 use std::{
@@ -121,7 +124,9 @@ pub(super) fn is_lock(error: &DieselError) -> bool {
 }
 
 fn statement_kind(error: &DieselError) -> StoreErrorKind {
-    if matches!(error, DieselError::DeserializationError(_) | DieselError::NotFound) {
+    if let DieselError::DeserializationError(why) = error {
+        return StoreErrorKind::BadRow(Causes(why.as_ref()).to_string());
+    } else if *error == DieselError::NotFound {
         return StoreErrorKind::BadRow(error.to_string());
     }
     let DieselError::DatabaseError(_, information) = error else { return StoreErrorKind::Other };

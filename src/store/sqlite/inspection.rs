@@ -79,11 +79,11 @@ fn details(conn: &mut SqliteConnection) -> QueryResult<ClusterDetails> {
     let mut details = ClusterDetails::default();
     for row in Supervisor::query().order(supervisors::name).load(conn)? {
         let Supervisor { name, incarnation, version, address, recused_reason: recused } = row;
-        let reasons: Vec<(NodeId, String)> = vote_reasons::table
+        let reasons: Vec<((String, String), String)> = vote_reasons::table
             .filter(vote_reasons::supervisor.eq(&name).and(vote_reasons::incarnation.eq(incarnation)))
             .select(((vote_reasons::virtual_storage, vote_reasons::storage), vote_reasons::reason))
             .load(conn)?;
-        let reasons = reasons.into_iter().collect();
+        let reasons = reasons.into_iter().filter_map(|((of, at), why)| Some((parse_node(&of, &at)?, why))).collect();
         let Ok(name) = name.parse() else { continue };
         details.supervisors.push(SupervisorDetails { name, incarnation, version, address, recused, reasons });
     }

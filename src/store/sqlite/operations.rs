@@ -52,14 +52,15 @@ fn event_rows() -> _ {
 
 fn search_operations(conn: &mut SqliteConnection, search: &OperationSearch) -> QueryResult<Vec<Operation>> {
     let mut query = operation_rows().filter(operations::at.ge(Now - millis(search.within))).into_boxed();
+    // One upper bound: SQLite would use only the first of two for the index.
+    let mut latest = if search.until.is_zero() { i64::MAX } else { now(conn)? - millis(search.until) };
     if let Some(before) = &search.before {
         let position = operations::table.find(before).select((operations::at, RowId));
         let Some((at, row)) = position.get_result::<(i64, i64)>(conn).optional()? else { return Ok(Vec::new()) };
-        query = query.filter(operations::at.le(at).and(operations::at.lt(at).or(RowId.lt(row))));
+        latest = latest.min(at);
+        query = query.filter(operations::at.lt(at).or(RowId.lt(row)));
     }
-    if !search.until.is_zero() {
-        query = query.filter(operations::at.le(Now - millis(search.until)));
-    }
+    query = query.filter(operations::at.le(latest));
     if let Some(text) = &search.containing {
         query = query.filter(instr(operations::request, text).gt(0));
     }

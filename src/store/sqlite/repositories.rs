@@ -143,7 +143,7 @@ fn make_authoritative(
 pub(super) fn update_storage(conn: &mut SqliteConnection, node: &NodeId, change: StorageChange) -> QueryResult<()> {
     let key = (storages::virtual_storage.eq(&node.virtual_storage), storages::storage.eq(&node.storage));
     insert_into(storages::table).values(key).on_conflict_do_nothing().execute(conn)?;
-    let priority = change.priority.map(|priority| storages::priority.eq(priority));
+    let priority = change.priority.map(|priority| storages::priority.eq(i64::from(priority)));
     let drain = change.draining.map(|drains| (storages::draining.eq(drains), storages::draining_until.eq(None::<i64>)));
     let row = storages::table.find((&node.virtual_storage, &node.storage));
     update(row).set((priority, drain)).execute(conn).optional_empty_changeset()?;

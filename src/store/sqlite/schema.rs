@@ -305,7 +305,7 @@ diesel::table! {
     storages (virtual_storage, storage) {
         virtual_storage -> Text,
         storage -> Text,
-        priority -> Integer,
+        priority -> BigInt,
         draining -> Bool,
         penalty_until -> Nullable<BigInt>,
         penalty_reason -> Nullable<Text>,

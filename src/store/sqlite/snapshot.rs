@@ -59,6 +59,7 @@ pub(super) struct VoteRecord {
 pub(super) struct StorageRecord {
     pub(super) virtual_storage: String,
     pub(super) storage: String,
+    #[diesel(deserialize_as = i64)]
     priority: i32,
     draining: bool,
     pub(super) draining_until: Option<i64>,
