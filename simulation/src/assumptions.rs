@@ -7,6 +7,7 @@ use crate::{
     node::lock,
     records::Ending,
 };
+use quorate::{rules::election::Target, store::ChangeFeed as _};
 use std::{fs, os::unix::fs::FileExt as _, time::Duration};
 use tokio::time::sleep;
 
@@ -117,6 +118,12 @@ impl World {
             self.stop_node(node)?;
             lock(&self.nodes)[node - 1].disk.boot += 1;
         }
+        // A supervisor may still carry out the primary's last request to drop a replica, which then is no part of the majority.
+        sleep(Duration::from_millis(10)).await;
+        let repository = self.repositories[0].1;
+        let in_sync =
+            self.database.up_to_date(&Target::Id(repository)).await?.ok_or("the repository is gone")?.storages;
+        let is_whole = is_whole && in_sync.is_superset(&self.hosts(repository).await);
         (1..=self.count.1).filter(|node| *node != lost).for_each(|node| self.start_node(node));
         let read = async || Ok(list(self.routers[0].clone(), &self.repositories[0].0, None).await.map(drop)?);
         let served = if is_whole { insist("a read of a majority", read).await } else { Ok(()) };
