@@ -15,6 +15,9 @@ import (
 // signatureValidFor is how far the time of a signature may be from this node's clock, in both directions.
 const signatureValidFor = 5 * time.Minute
 
+// clockSkew is the problem of a signature whose token is right.
+const clockSkew = "has a time more than five minutes from the node's clock"
+
 // A signer returns the HMAC of a text with the node's token. It is a function so that printing a node does not show the token.
 type signer func(text string) []byte
 
@@ -53,7 +56,7 @@ func (s signer) problem(values []string, now time.Time) string {
 	case !hmac.Equal(signature, s(parts[2])):
 		return "was signed with another token"
 	case now.Sub(time.Unix(int64(seconds), 0)).Abs() > signatureValidFor:
-		return "has a time more than five minutes from the node's clock"
+		return clockSkew
 	}
 	return ""
 }
@@ -68,6 +71,9 @@ func (n *Node) authenticate(ctx context.Context, method string) error {
 		return nil
 	}
 	if problem := n.signer.problem(values, time.Now()); problem != "" {
+		if problem == clockSkew {
+			return n.refuse(invalidToken, n.name+": "+tokenKey+" "+problem, "cause", "clock_skew")
+		}
 		return n.refuse(invalidToken, n.name+" requires its token, but "+tokenKey+" "+problem)
 	}
 	return nil

@@ -1,9 +1,10 @@
-//! The certificate of a server, renewed without a restart.
+//! The certificate of a server and the CAs of its clients, renewed without a restart.
 
 use quorate::config::{Renewed, read_file};
 use rustls::{
+    RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::{ClientHello, ResolvesServerCert},
+    server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
 use std::{
@@ -21,7 +22,7 @@ impl Certificate {
     pub fn load(table: &'static str, certificate: &Path, key: &Path) -> Result<Certificate, String> {
         let (certificate, key) = (certificate.to_owned(), key.to_owned());
         let files = [certificate.clone(), key.clone()];
-        let pair = Renewed::new(files, move || read(table, &certificate, &key).map(Arc::new))?;
+        let pair = Renewed::new(files, move || read_pair(table, &certificate, &key).map(Arc::new))?;
         Ok(Certificate(RwLock::new(pair)))
     }
 
@@ -41,7 +42,31 @@ impl ResolvesServerCert for Certificate {
     }
 }
 
-fn read(table: &str, certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
+/// Reads the CAs that sign clients' certificates. `table` names the setting in errors.
+#[doc(hidden)]
+pub fn read_client_authorities(table: &str, file: &Path) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let unusable = |error: &dyn std::fmt::Display| format!("{table}.tls_client_ca {}: {error}", file.display());
+    let roots = read_authorities(file).map_err(|error| unusable(&error))?;
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().map_err(|error| unusable(&error))
+}
+
+/// Reads at least one CA.
+#[doc(hidden)]
+pub fn read_authorities(file: &Path) -> Result<RootCertStore, Box<dyn std::error::Error + Send + Sync>> {
+    let mut roots = RootCertStore::empty();
+    for authority in CertificateDer::pem_slice_iter(&read_file(file)?) {
+        roots.add(authority?)?;
+    }
+    if roots.is_empty() {
+        return Err("there is no certificate in it".into());
+    }
+    Ok(roots)
+}
+
+/// Reads a certificate chain and the key that belongs to it.
+#[doc(hidden)]
+pub fn read_pair(table: &str, certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
     let unusable =
         |name: &str, path: &Path, error: &dyn std::fmt::Display| format!("{table}.{name} {}: {error}", path.display());
     let pem = read_file(certificate).map_err(|error| unusable("tls_certificate", certificate, &error))?;

@@ -92,7 +92,6 @@ use tokio::{
     sync::{mpsc, watch},
     time::{sleep, timeout},
 };
-use tokio_rustls::TlsAcceptor;
 
 /// The phases of a stop, each with the time for which calls go on in it.
 const STOP: [(Phase, Duration); 3] = [
@@ -184,7 +183,7 @@ impl Drop for Router {
 /// Serves the connections that one thread accepts.
 async fn serve(
     listener: std::net::TcpListener,
-    tls: Option<TlsAcceptor>,
+    tls: Option<port::Acceptor>,
     shared: Shared,
     state: ProtocolState,
     reconciles: bool,

@@ -1,12 +1,11 @@
 //! The port of the router, with its certificate.
 
-use crate::{certificate::Certificate, options::RouterOptions};
-use quorate::config::read_file;
-use rustls::{
-    RootCertStore, ServerConfig,
-    pki_types::{CertificateDer, pem::PemObject},
-    server::WebPkiClientVerifier,
+use crate::{
+    certificate::{Certificate, read_client_authorities},
+    options::RouterOptions,
 };
+use quorate::config::Renewed;
+use rustls::ServerConfig;
 use std::{io, net::TcpListener, path::Path, pin::Pin, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -21,7 +20,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// An open port for a [`Router`](super::Router).
 pub struct RouterPort {
     pub(super) listener: TcpListener,
-    pub(super) tls: Option<TlsAcceptor>,
+    pub(super) tls: Option<Acceptor>,
     pub(super) options: RouterOptions,
 }
 
@@ -52,31 +51,26 @@ impl RouterPort {
     }
 }
 
+/// Follows the file of the clients' CAs. It is replaced as a whole, so that no session of a removed CA can be resumed.
+pub type Acceptor = Arc<Renewed<TlsAcceptor>>;
+
 /// Accepts HTTP/2 over TLS. `of` names the settings in errors.
-pub fn acceptor(
-    of: &'static str,
-    certificate: &Path,
-    key: &Path,
-    clients: Option<&Path>,
-) -> Result<TlsAcceptor, String> {
-    let certificate = Certificate::load(of, certificate, key)?;
+pub fn acceptor(of: &'static str, certificate: &Path, key: &Path, clients: Option<&Path>) -> Result<Acceptor, String> {
+    let certificate = Arc::new(Certificate::load(of, certificate, key)?);
+    let clients = clients.map(Path::to_owned);
+    Renewed::new(clients.clone(), move || build_acceptor(of, Arc::clone(&certificate), clients.as_deref()))
+        .map(Arc::new)
+}
+
+fn build_acceptor(of: &str, certificate: Arc<Certificate>, clients: Option<&Path>) -> Result<TlsAcceptor, String> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
+    let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.map_err(|error| error.to_string())?;
     let config = match clients {
         None => config.with_no_client_auth(),
-        Some(file) => {
-            let unusable = |error: &dyn std::fmt::Display| format!("{of}.tls_client_ca {}: {error}", file.display());
-            let pem = read_file(file).map_err(|error| unusable(&error))?;
-            let mut roots = RootCertStore::empty();
-            for authority in CertificateDer::pem_slice_iter(&pem) {
-                roots.add(authority.map_err(|error| unusable(&error))?).map_err(|error| unusable(&error))?;
-            }
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-            config.with_client_cert_verifier(verifier.map_err(|error| unusable(&error))?)
-        }
+        Some(file) => config.with_client_cert_verifier(read_client_authorities(of, file)?),
     };
-    let mut config = config.with_cert_resolver(Arc::new(certificate));
+    let mut config = config.with_cert_resolver(certificate);
     // gRPC clients refuse a server that does not name HTTP/2.
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(TlsAcceptor::from(Arc::new(config)))
@@ -87,8 +81,8 @@ pub trait Io: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Io for T {}
 
 /// Makes the TLS handshake, if there is to be one.
-pub async fn secured(socket: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Pin<Box<dyn Io>>> {
+pub async fn secured(socket: TcpStream, tls: Option<Acceptor>) -> io::Result<Pin<Box<dyn Io>>> {
     let Some(tls) = tls else { return Ok(Box::pin(socket)) };
-    let secured = timeout(HANDSHAKE_MAX, tls.accept(socket)).await;
+    let secured = timeout(HANDSHAKE_MAX, tls.settled().accept(socket)).await;
     Ok(Box::pin(secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??))
 }

@@ -4,11 +4,15 @@ mod service;
 
 use crate::{
     cli::{Exit, How, Trouble, change::report, client::Client},
-    daemon::{LogFormat, log},
+    daemon::{
+        LogFormat,
+        expiry::{self, Expiry, TlsFiles},
+        log,
+    },
 };
 use futures_util::future::OptionFuture;
 use quorate::{rules::backoff::Backoff, transport::NodeAddress};
-use quorate_router::port::{acceptor, secured};
+use quorate_router::port::{Acceptor, acceptor, secured};
 use quorate_server::model::{JOIN_REASON, PlacementOperation};
 use quorate_sidecar::{CommandLines, Commands, Settings, Sidecar, Snapshots, connect};
 use sd_notify::{NotifyState, notify};
@@ -19,7 +23,6 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     time::sleep,
 };
-use tokio_rustls::TlsAcceptor;
 
 /// Pause after a connection could not be accepted, as without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -69,6 +72,11 @@ async fn serve(
     let (mut terminated, mut interrupted) =
         (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
     let identity = settings.dial.tls_identity.as_ref();
+    let tls_files = identity.map(|own| TlsFiles {
+        certificate: ("--tls-certificate", Some(own.certificate.clone())),
+        key: Some(own.key.clone()),
+        authorities: ("--tls-ca", settings.dial.tls_ca.clone()),
+    });
     let tls = identity.map(|own| acceptor("sidecar", &own.certificate, &own.key, settings.dial.tls_ca.as_deref()));
     let tls = tls.transpose().map_err(|why| Trouble::new(Exit::Usage, why))?;
     let listener = TcpListener::bind(listen).await.map_err(|error| failed(format!("--listen {listen}: {error}")))?;
@@ -82,6 +90,9 @@ async fn serve(
     let (name, lock) = (settings.name.clone(), settings.directory.join("service.lock"));
     let sidecar = Arc::new(Sidecar::open(settings, connect(service).map_err(failed)?, snapshots).map_err(failed)?);
     let mut service = if command.is_empty() { None } else { Some(Service::start(command, lock).await?) };
+    if let Some(files) = tls_files {
+        tokio::spawn(report_expiry(files, Arc::clone(&sidecar)));
+    }
     tokio::spawn(accept(listener, tls, Arc::clone(&sidecar)));
     tracing::info!(%name, address = %listen, "the sidecar is served");
     _ = notify(&[NotifyState::Ready]);
@@ -123,7 +134,16 @@ async fn add_node(join: Option<(Client, PlacementOperation)>) -> Infallible {
     std::future::pending().await
 }
 
-async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sidecar: Arc<Sidecar>) -> Infallible {
+async fn report_expiry(files: TlsFiles, sidecar: Arc<Sidecar>) -> Infallible {
+    let mut expiry = Expiry::new();
+    loop {
+        files.clone().update(&mut expiry).await;
+        sidecar.set_certificate_expiry(expiry.clone());
+        sleep(expiry::INTERVAL).await;
+    }
+}
+
+async fn accept(listener: TcpListener, tls: Option<Acceptor>, sidecar: Arc<Sidecar>) -> Infallible {
     loop {
         match listener.accept().await {
             Ok((socket, _)) => {

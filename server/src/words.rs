@@ -75,6 +75,7 @@ pub fn vote_reason(word: &str) -> String {
         "client_certificate_missing" => "asks for a client certificate",
         "client_certificate_refused" => "refuses the client certificate",
         "unauthenticated" => "asks for credentials: its `token` is missing or wrong",
+        "clock_skew" => "its clock and the supervisor's are more than five minutes apart",
         "permission_denied" => "refuses the credentials",
         "unimplemented" => "has no health service",
         "wrong_node" => "another node or its disk is at this address",

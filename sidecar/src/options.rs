@@ -1,6 +1,7 @@
 //! What can be configured, with the defaults.
 
 use http::HeaderValue;
+use quorate::config::Secret;
 use std::{collections::BTreeSet, num::NonZeroU64, time::Duration};
 
 /// What ends the service, and with it the handlers whose calls have broken off.
@@ -40,6 +41,8 @@ pub struct Options {
     pub volatile_methods: BTreeSet<String>,
     /// Replaces the client's `authorization` on replicas, which may execute a write after its token has expired.
     pub replica_authorization: Option<HeaderValue>,
+    /// Takes precedence over `replica_authorization`, and [follows its file](Secret::from_file).
+    pub authorization_file: Option<Secret>,
     /// Metadata keys that identify a caller, beside those that look like credentials. A request id counts for one caller only.
     pub caller_keys: BTreeSet<String>,
     /// The time that a digest may take when replicas are compared after a write. Zero: they never are. Default: 500 ms.
@@ -55,6 +58,16 @@ pub struct Options {
     pub boot: Option<String>,
 }
 
+impl Options {
+    /// The `authorization` that the sidecar itself sends to its service now.
+    pub(crate) fn authorization(&self) -> Option<HeaderValue> {
+        match &self.authorization_file {
+            Some(file) => file.current().try_into().ok(),
+            None => self.replica_authorization.clone(),
+        }
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {
@@ -68,6 +81,7 @@ impl Default for Options {
             snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
             volatile_methods: BTreeSet::new(),
             replica_authorization: None,
+            authorization_file: None,
             caller_keys: BTreeSet::new(),
             sample_timeout: Duration::from_millis(500),
             handler_timeout: Duration::from_secs(10),

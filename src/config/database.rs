@@ -63,6 +63,14 @@ impl DatabaseUrl {
         let scheme = self.url.split_once(':').map_or("", |(scheme, _)| scheme);
         if scheme.bytes().all(|byte| byte.is_ascii_lowercase()) { scheme } else { "" }
     }
+    /// The file that a parameter such as `sslcert` names.
+    #[doc(hidden)] // For the daemon.
+    #[must_use]
+    pub fn file(&self, parameter: &str) -> Option<PathBuf> {
+        let mut pairs = parameters(&self.url)?.split('&').filter_map(|pair| pair.split_once('='));
+        let (_, path) = pairs.find(|(name, _)| *name == parameter)?;
+        Some(percent_encoding::percent_decode_str(path).decode_utf8().ok()?.as_ref().into())
+    }
     pub(super) fn is_postgres(&self) -> bool {
         ["postgres", "postgresql"].contains(&self.scheme())
     }

@@ -1,7 +1,7 @@
 //! Reads a configuration file by the table of keys. Problems are collected, so that all are reported at once.
 
 use super::{
-    Config, NodeConfig, Problem, VirtualStorageConfig,
+    Config, NodeConfig, Problem, Secret, VirtualStorageConfig,
     environment::{self, Origins},
     error,
     key::{Key, Slot},
@@ -12,7 +12,7 @@ use crate::{
     rules::{address::NodeAddress, settings::Profile},
     support::similar::is_similar,
 };
-use std::{fmt::Display, str::FromStr};
+use std::{collections::BTreeMap, fmt::Display, path::PathBuf, str::FromStr};
 use toml::{Table, Value};
 
 /// Reads a file's table and applies environment variables. A key that is missing or wrong keeps its default; a wrong
@@ -77,13 +77,14 @@ fn cluster((path, mut table): Row, problems: &mut Vec<Problem>) -> Option<Virtua
     let (mut draft, before) = (ClusterDraft::default(), problems.len());
     fill(&mut draft, table, &path, (CLUSTER, "node"), problems);
     let name = required(draft.name, &path, "name", before, problems);
-    let nodes = nodes.into_iter().filter_map(|row| node(row, problems)).collect();
+    let mut token_files = TokenFiles::new();
+    let nodes = nodes.into_iter().filter_map(|row| node(row, &mut token_files, problems)).collect();
     let name = name.or_else(|| path.parse().ok())?;
     Some(VirtualStorageConfig { name, default_replication_factor: draft.default_replication_factor, nodes })
 }
 
 /// Reads a node. A wrong name is replaced as in [`cluster`].
-fn node((path, table): Row, problems: &mut Vec<Problem>) -> Option<NodeConfig> {
+fn node((path, table): Row, token_files: &mut TokenFiles, problems: &mut Vec<Problem>) -> Option<NodeConfig> {
     let (mut draft, before) = (NodeDraft::default(), problems.len());
     fill(&mut draft, table, &path, (NODE, ""), problems);
     let storage = required(draft.storage, &path, "storage", before, problems);
@@ -92,7 +93,26 @@ fn node((path, table): Row, problems: &mut Vec<Problem>) -> Option<NodeConfig> {
         problems.push(Problem::new(format!("{path}.address"), error.to_string()));
     }
     let storage = storage.or_else(|| path.parse().ok())?;
-    Some(NodeConfig { storage, address: address.unwrap_or_default(), token: draft.token })
+    let token = token(draft.token, draft.token_file, token_files).unwrap_or_else(|what| {
+        problems.push(Problem::new(format!("{path}.token_file"), what));
+        None
+    });
+    Some(NodeConfig { storage, address: address.unwrap_or_default(), token })
+}
+
+/// The files that were read. Nodes share them, so that a change is read and logged once.
+type TokenFiles = BTreeMap<PathBuf, Secret>;
+
+fn token(inline: Option<Secret>, file: Option<PathBuf>, known: &mut TokenFiles) -> Result<Option<Secret>, String> {
+    let Some(file) = file else { return Ok(inline) };
+    if inline.is_some() {
+        return Err("is not allowed together with `token`: set only one of them".to_owned());
+    }
+    if !known.contains_key(&file) {
+        let token = Secret::from_file(&file).map_err(|error| format!("{} cannot be used: {error}", file.display()))?;
+        known.insert(file.clone(), token);
+    }
+    Ok(known.get(&file).cloned())
 }
 
 fn parse<V: FromStr<Err: Display>>(text: &str, path: &str, problems: &mut Vec<Problem>) -> Option<V> {

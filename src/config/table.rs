@@ -46,6 +46,7 @@ pub(super) struct NodeDraft {
     pub(super) storage: Option<String>,
     pub(super) address: Option<String>,
     pub(super) token: Option<Secret>,
+    pub(super) token_file: Option<std::path::PathBuf>,
 }
 
 impl Draft {
@@ -458,5 +459,11 @@ pub(super) const NODE: &[Key<NodeDraft>] = &[
         "Secret that authenticates calls to the node. Never shown.",
     )
     .default_text("none: calls are not authenticated")
+    .live(),
+    NodeKey::new(
+        "token_file",
+        File(|draft| &mut draft.token_file),
+        "Instead of `token`: a file whose first line is sent. A change applies within a second, without a reload.",
+    )
     .live(),
 ];

@@ -7,6 +7,7 @@ use super::{
     refusal::{FenceRefusal, refused},
     server::{FenceReporter, FenceServer, Start},
     store::{EpochStore, Observed},
+    token::{TokenCheck, TokenRefusal},
 };
 use crate::{
     rules::{health::error_tracker::Traffic, ids::Storage},
@@ -31,9 +32,6 @@ const OWN: &str = "/quorate.fence.v1.Fence/";
 const NODE: &str = "/quorate.node.v1.Node/";
 /// Its only method that is a write.
 const RECONCILE: &str = "/quorate.node.v1.Node/Reconcile";
-
-/// Checks the signature of a call. The error says what is wrong with it.
-pub(crate) type TokenCheck = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 
 /// How long a call may wait for the epoch store: far longer than an fsync, far shorter than a client waits.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -160,12 +158,9 @@ impl Fence {
         let checked = match headers.get(TOKEN_KEY) {
             Some(signature) => check(signature.to_str().unwrap_or_default()),
             None if path.starts_with("/grpc.") && ByName.classify(path).is_none() => Ok(()),
-            None => Err("it is missing".to_owned()),
+            None => Err(TokenRefusal::Invalid("it is missing".to_owned())),
         };
-        checked.map_err(|why| {
-            let why = format!("`{TOKEN_KEY}` is not valid ({why}): supervisors and nodes need the same token");
-            refused(Code::Unauthenticated, "INVALID_TOKEN", &self.me, why)
-        })
+        checked.map_err(|refusal| refusal.status(&self.me))
     }
 
     /// Checks a call. Returns its guard; `None` for a call that passes without one.

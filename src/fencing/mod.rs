@@ -56,6 +56,7 @@ mod running;
 mod server;
 mod store;
 mod table;
+mod token;
 mod writes;
 
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::unwrap_used, reason = "generated")]
@@ -67,7 +68,6 @@ pub(crate) use announce::drain_writes;
 pub use announce::{AnnounceOptions, Announced, Reached, announce, hold, hold_writes, record_write};
 pub use file::FileEpochStore;
 pub use guard::EpochGuard;
-pub(crate) use layer::TokenCheck;
 pub use layer::{EXEMPT, FenceLayer, FenceMode, FenceService};
 pub use memory::MemoryEpochStore;
 pub use metadata::{
@@ -81,3 +81,4 @@ pub(crate) use server::{Description, describe};
 pub use server::{FenceReporter, FenceServer, latest_records, report, state};
 pub use store::{EpochStore, EpochStoreError, FenceReport, Observed, StoreAnswer};
 pub use table::{Entry, EpochRecord, EpochTable};
+pub(crate) use token::{TokenCheck, TokenRefusal};

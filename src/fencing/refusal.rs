@@ -13,7 +13,7 @@ use tonic_types::{ErrorDetails, ErrorInfo, StatusExt};
 pub const ERROR_DOMAIN: &str = "quorate";
 
 /// Key of the storage whose fence refused a call before its service ran.
-const REFUSED_BY: &str = "refused_by";
+pub(super) const REFUSED_BY: &str = "refused_by";
 
 const STALE: &str = "STALE_EPOCH";
 const CONFLICT: &str = "PRIMARY_CONFLICT";

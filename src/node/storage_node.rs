@@ -12,14 +12,14 @@ use super::{
 };
 use crate::{
     config::Secret,
-    fencing::{EpochGuard, EpochStore, EpochStoreError, FenceLayer, FileEpochStore, TokenCheck},
+    fencing::{EpochGuard, EpochStore, EpochStoreError, FenceLayer, FileEpochStore, TokenCheck, TokenRefusal},
     rules::ids::{RepositoryId, Storage},
     support::blocking,
     transport::{
         DialOptions,
         grpc::{
             GrpcTransport,
-            auth::{Signer, Verifier, system_clock},
+            auth::{AuthError, Signer, Verifier, system_clock},
         },
     },
 };
@@ -188,8 +188,11 @@ impl StorageNode {
 #[must_use]
 pub fn require_token(fence: FenceLayer, token: &Secret) -> FenceLayer {
     let verifier = Verifier::new(token);
-    let check: TokenCheck =
-        Arc::new(move |signature| verifier.verify_signature(signature, TOKEN_WINDOW).map_err(|why| why.to_string()));
+    let check: TokenCheck = Arc::new(move |signature| match verifier.verify_signature(signature, TOKEN_WINDOW) {
+        Ok(()) => Ok(()),
+        Err(AuthError::TooOld | AuthError::TooNew) => Err(TokenRefusal::ClockSkew),
+        Err(why) => Err(TokenRefusal::Invalid(why.to_string())),
+    });
     fence.token(check)
 }
 

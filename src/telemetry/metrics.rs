@@ -304,6 +304,20 @@ pub const SIDECAR_DIVERGED: Metric = Metric {
     labels: &["virtual_storage", "storage"],
     help: "Its replicas that differed from the others in the last hour, and needed a snapshot",
 };
+/// Expiry of a sidecar's certificates. The daemon records it.
+pub const SIDECAR_CERTIFICATE_EXPIRY: Metric = Metric {
+    name: "quorate_sidecar_certificate_expiry_timestamp_seconds",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage", "storage", "setting"],
+    help: "Unix time at which the sidecar's certificate chain expires, or the last CA of a file",
+};
+/// Expiry of the daemon's certificates.
+pub const CERTIFICATE_EXPIRY: Metric = Metric {
+    name: "quorate_certificate_expiry_timestamp_seconds",
+    kind: Kind::Gauge,
+    labels: &["setting"],
+    help: "Unix time at which a certificate chain of the daemon expires, or the last CA of a file",
+};
 /// Moves of replicas.
 pub const PLACEMENT_MOVES: Metric = Metric {
     name: "quorate_placement_moves",
@@ -439,6 +453,8 @@ pub const ALL: &[&Metric] = &[
     &SIDECAR_IMPORTS,
     &SIDECAR_IMPORT_BYTES,
     &SIDECAR_DIVERGED,
+    &SIDECAR_CERTIFICATE_EXPIRY,
+    &CERTIFICATE_EXPIRY,
     &PLACEMENT_MOVES,
     &PLACEMENT_MOVE_BYTES,
     &PLACEMENT_UNPLACED,

@@ -117,3 +117,29 @@ async fn debug_output_never_contains_the_token() {
     let shown = format!("{token:?} {transport:?} {link:?} {:?} {verifier:?}", link.connection.borrow());
     assert!(!shown.contains("hunter2"), "{shown}");
 }
+
+#[tokio::test]
+async fn clock_skew_is_not_called_a_wrong_token() {
+    use quorate::fencing::{FenceLayer, MemoryEpochStore};
+
+    let fence = FenceLayer::new("g1".parse().unwrap(), Arc::new(MemoryEpochStore::default()));
+    let fence = quorate::node::require_token(fence, &Secret::new("secret"));
+    let listener = tokio::net::TcpListener::bind(loopback()).await.unwrap();
+    let address = NodeAddress::new(format!("tcp://{}", listener.local_addr().unwrap())).unwrap();
+    let (_, health) = tonic_health::server::health_reporter();
+    tokio::spawn(
+        Server::builder().layer(fence).add_service(health).serve_with_incoming(TcpListenerStream::new(listener)),
+    );
+
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+    for (token, time, reason) in [
+        ("secret", now - 600, "clock_skew"),
+        ("secret", now + 600, "clock_skew"),
+        ("other", now + 600, "unauthenticated"),
+        ("secret", now, "serving"),
+    ] {
+        let link = transport(clock(&Arc::new(time.into()))).open(&address, Some(&Secret::new(token))).unwrap();
+        let evidence = link.probe.check(Via::Kept, TIMEOUT).await;
+        assert_eq!(link.probe.reason(evidence), reason);
+    }
+}

@@ -38,11 +38,12 @@ class Token:
         if not signed or not hmac.compare_digest(signed[1].lower(), self._signature(signed[2])):
             raise _invalid(f"`{TOKEN_KEY}` of the call was not signed with this node's token")
         if abs(time.time() - int(signed[2])) > VALID_WITHIN:
-            raise _invalid(f"the time in `{TOKEN_KEY}` differs from this node's clock by more than {VALID_WITHIN} s")
+            text = f"the time in `{TOKEN_KEY}` differs from this node's clock by more than {VALID_WITHIN} s"
+            raise _invalid(text, cause="clock_skew")
 
     def _signature(self, digits: str) -> str:
         return hmac.digest(self._key, digits.encode(), "sha256").hex()
 
 
-def _invalid(text: str) -> Refusal:
-    return Refusal(grpc.StatusCode.UNAUTHENTICATED, "INVALID_TOKEN", text)
+def _invalid(text: str, **details: object) -> Refusal:
+    return Refusal(grpc.StatusCode.UNAUTHENTICATED, "INVALID_TOKEN", text, **details)

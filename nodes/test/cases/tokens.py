@@ -39,6 +39,9 @@ def a_node_with_a_token_refuses_calls_without_a_valid_signature(cluster: Cluster
     for age in (0, 280, -280):
         repository.more = _signed(age=age)
         repository.put("a", b"1", replicas=[], copies=1).by("g1")
+    for token, cause in ((TOKEN, "clock_skew"), ("another", None)):
+        late = g1.call(FENCE + "Report", ReportRequest(), _signed(token, age=320))
+        check(late.info.get("cause") == cause, f"expected the cause {cause}: {late}")
     valid, current = _signed()[0][1], repository.claim
     malformed = (TOKEN.encode().hex(), "", "v2..", valid.replace("v2", "v1"), valid + "0", valid + ".1", valid[:9] + valid[11:])
     wrong = [_signed("another"), _signed(age=320), _signed(age=-320), *([("quorate-token", value)] for value in malformed)]

@@ -116,6 +116,11 @@ pub(super) async fn acknowledge<C: Clone + Send + Sync + 'static>(
     if primary.cluster != *api.supervisor.cluster() {
         return Err(Refusal::conflict("the primary belongs to another cluster: look it up again"));
     }
+    if is_on_sidecars(&api, &primary).await? {
+        return Err(Refusal::conflict(
+            "the repository is on sidecars, which acknowledge its writes: send them to a router",
+        ));
+    }
     let parsed = |name: &String| {
         name.parse::<Storage>().map_err(|error| Refusal::invalid(format!("acknowledged {name:?}: {error}")))
     };
@@ -130,6 +135,17 @@ pub(super) async fn acknowledge<C: Clone + Send + Sync + 'static>(
         Err(error @ Error::StaleEpoch(_)) => Err(Refusal::stale(error, successor(&api, &primary).await)),
         Err(error) => Err(error.into()),
     }
+}
+
+/// An acknowledgement finds its repository by the id, so the virtual storage that the client names proves nothing.
+async fn is_on_sidecars<C: Clone + Send + Sync + 'static>(api: &Api<C>, primary: &Primary) -> Result<bool, Refusal> {
+    let supervisor = api.supervisor.clone();
+    let has_any = supervisor.config().virtual_storages.iter().any(|storage| supervisor.has_sidecars(&storage.name));
+    let Some(id) = primary.repository.filter(|_| has_any) else {
+        return Ok(supervisor.has_sidecars(&primary.virtual_storage));
+    };
+    let recorded = api.write(async move { supervisor.repository(&Target::Id(id)).await }).await??;
+    Ok(api.supervisor.has_sidecars(&recorded.facts.virtual_storage))
 }
 
 /// The primary that a repository has instead of this one, if that is known soon.

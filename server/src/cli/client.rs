@@ -3,6 +3,7 @@
 use super::{
     exit::{Exit, Trouble},
     print::note,
+    tls::TlsFlags,
 };
 use base64::{Engine, prelude::BASE64_STANDARD as STANDARD};
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
@@ -14,21 +15,15 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use quorate::config::{read_file, read_text_file};
+use quorate::config::{Renewed, Secret};
 use quorate_server::access::{SUDO_USER_HEADER, TOKEN_HEADER};
 use quorate_server::model::Failure;
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-};
+use rustls::pki_types::ServerName;
 use serde::Serialize;
 use std::{
     path::PathBuf,
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 use tokio::{
@@ -56,15 +51,11 @@ pub(crate) struct Connection {
     /// Address of a supervisor: the path of its socket, or http(s)://HOST:PORT. Several are tried in turn
     #[arg(long, global = true, env = "QUORATE_SERVER", value_delimiter = ',', value_name = "ADDRESS", default_value = SOCKET)]
     server: Vec<String>,
-    /// File with a token, for remote addresses. Or put the token itself into QUORATE_TOKEN
+    /// File whose first line is a token, for remote addresses. Or put the token itself into QUORATE_TOKEN
     #[arg(long, global = true, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Client certificate instead of a token, a PEM file
-    #[arg(long, global = true, value_name = "FILE", requires = "key")]
-    certificate: Option<PathBuf>,
-    /// Private key of the client certificate, a PEM file
-    #[arg(long, global = true, value_name = "FILE", requires = "certificate")]
-    key: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsFlags,
     /// Request timeout, in seconds
     #[arg(long, global = true, default_value_t = 3.0, value_name = "SECONDS")]
     timeout: f64,
@@ -78,9 +69,9 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 /// Asks the first supervisor that answers.
 pub(crate) struct Client {
     servers: Vec<String>,
-    token: Option<String>,
-    /// Files with a client certificate and its key.
-    identity: Option<(PathBuf, PathBuf)>,
+    token: Option<Secret>,
+    /// `None` without an `https://` address.
+    tls: Option<Renewed<TlsConnector>>,
     limit: Duration,
     /// Position of the server that answered last. It is asked first.
     last: AtomicUsize,
@@ -96,14 +87,14 @@ impl Client {
             )));
         }
         let token = match &connection.token_file {
-            None => std::env::var("QUORATE_TOKEN").ok(),
-            Some(file) => {
-                let read = read_text_file(file).map_err(|error| usage(format!("{}: {error}", file.display())))?;
-                Some(read.trim().to_owned())
-            }
+            None => std::env::var("QUORATE_TOKEN").ok().map(Secret::new),
+            Some(file) => Some(
+                Secret::from_file(file).map_err(|error| usage(format!("--token-file {}: {error}", file.display())))?,
+            ),
         };
         let limit = Duration::from_secs_f64(connection.timeout);
-        let identity = connection.certificate.clone().zip(connection.key.clone());
+        let has_tls = connection.server.iter().any(|server| server.starts_with("https://"));
+        let tls = has_tls.then(|| connection.tls.connector()).transpose().map_err(|error| usage(error.to_string()))?;
         let is_allowed = |server: &&String| {
             !server.is_empty()
                 && match server.split_once("://") {
@@ -117,12 +108,12 @@ impl Client {
             let allowed = "the path of a socket, http://HOST:PORT or https://HOST:PORT";
             return Err(usage(format!("--server {server:?} is not allowed: it must be {allowed}")));
         }
-        Ok(Client { servers: connection.server.clone(), token, identity, limit, last: AtomicUsize::new(0) })
+        Ok(Client { servers: connection.server.clone(), token, tls, limit, last: AtomicUsize::new(0) })
     }
 
     /// For servers of this process's own.
     pub(crate) fn local(servers: Vec<String>, limit: Duration) -> Client {
-        Client { servers, token: None, identity: None, limit, last: AtomicUsize::new(0) }
+        Client { servers, token: None, tls: None, limit, last: AtomicUsize::new(0) }
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, Trouble> {
@@ -227,7 +218,7 @@ impl Client {
         body: Body,
         key: &str,
     ) -> Result<Response<Incoming>, Box<dyn std::error::Error + Send + Sync>> {
-        let Connected { io, host, prefix, proxy } = connect(server, self.identity.as_ref()).await?;
+        let Connected { io, host, prefix, proxy } = connect(server, self.tls.as_ref()).await?;
         let is_socket = !server.starts_with("http");
         let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await?;
         tokio::spawn(connection);
@@ -236,7 +227,7 @@ impl Client {
                 header::CONTENT_TYPE,
                 if method == "PUT" { "application/octet-stream" } else { "application/json" },
             );
-        request = match (&self.token, proxy) {
+        request = match (self.token.as_ref().map(Secret::current), proxy) {
             (None, None) => request,
             (Some(token), None) => request.header(header::AUTHORIZATION, format!("Bearer {token}")),
             (token, Some(credentials)) => {
@@ -281,7 +272,7 @@ fn without_credentials(server: &str) -> String {
 /// Connects to `/path/of/a/socket`, `http://host:port/prefix` or `https://name:password@…`.
 async fn connect(
     server: &str,
-    identity: Option<&(PathBuf, PathBuf)>,
+    tls: Option<&Renewed<TlsConnector>>,
 ) -> Result<Connected, Box<dyn std::error::Error + Send + Sync>> {
     let local = |socket: UnixStream| Connected {
         io: Box::new(socket),
@@ -313,21 +304,9 @@ async fn connect(
     if !is_tls {
         return Ok(Connected { io: Box::new(tcp), host: authority.to_owned(), prefix, proxy });
     }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let config = config.with_root_certificates(roots);
-    let config = match identity {
-        None => config.with_no_client_auth(),
-        Some((certificate, key)) => {
-            let chain = CertificateDer::pem_slice_iter(&read_file(certificate)?).collect::<Result<Vec<_>, _>>()?;
-            config.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&read_file(key)?)?)?
-        }
-    };
     let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned())?;
-    let tls = TlsConnector::from(Arc::new(config)).connect(name, tcp).await?;
+    let tls = tls.ok_or("TLS is not set up")?.settled().connect(name, tcp).await?;
     Ok(Connected { io: Box::new(tls), host: authority.to_owned(), prefix, proxy })
 }
 

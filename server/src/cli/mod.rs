@@ -8,6 +8,7 @@ mod exit;
 pub(crate) mod pages;
 pub(crate) mod print;
 mod session;
+mod tls;
 pub(crate) mod wait;
 
 pub(crate) use arguments::{Endangered, Node, Nodes, Repository, Watch};

@@ -15,6 +15,7 @@ mod drain;
 mod events;
 mod explain;
 mod history;
+mod init;
 mod man;
 mod migrate;
 mod moves;
@@ -97,6 +98,7 @@ macro_rules! group {
 
 commands! {
     Command:
+    init => Init,
     serve => Serve,
     sidecar => Sidecar,
     dev => Dev,

@@ -5,7 +5,7 @@ use crate::{
     sidecar::{self, Plan},
 };
 use quorate::{
-    config::{Secret, read_file},
+    config::Secret,
     rules::ids::Storage,
     transport::{NodeAddress, TlsIdentity},
 };
@@ -44,7 +44,7 @@ pub(super) struct Sidecar {
     /// The service, if the sidecar is to start it. They end together
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
-    /// File with the `token` that supervisors have for this node. All sidecars need the same
+    /// File with the token of all supervisors and sidecars. Of several lines the first is sent, and all are accepted
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     node_token_file: Option<PathBuf>,
     /// PEM file with the node's certificate, which it also shows to other sidecars
@@ -220,12 +220,8 @@ fn mebibytes(text: &str) -> Result<NonZeroU64, &'static str> {
     bytes.ok_or("it must be a whole number of MiB, at least 1")
 }
 
-/// The one line of a file, which no error shows.
-fn secret(flag: &str, file: &Path) -> Result<String, Trouble> {
-    let wrong = |why: &dyn std::fmt::Display| Trouble::new(Exit::Usage, format!("--{flag} {}: {why}", file.display()));
-    let text = String::from_utf8(read_file(file).map_err(|error| wrong(&error))?).unwrap_or_default();
-    let line = Some(text.trim()).filter(|line| !line.is_empty() && !line.contains(char::is_control));
-    line.map(str::to_owned).ok_or_else(|| wrong(&"it must have one line of text"))
+fn secret(flag: &str, file: &Path) -> Result<Secret, Trouble> {
+    Secret::from_file(file).map_err(|why| Trouble::new(Exit::Usage, format!("--{flag} {}: {why}", file.display())))
 }
 
 impl Sidecar {
@@ -237,15 +233,14 @@ impl Sidecar {
         let join = self.join.operation(&self.name, self.listen, self.tls_certificate.is_some())?;
         let join = join.map(|operation| Ok::<_, Trouble>((Client::new(&cli.connection)?, operation))).transpose()?;
         let mut settings = Settings::new(self.name, self.data);
-        settings.token =
-            self.node_token_file.map(|file| secret("node-token-file", &file).map(Secret::new)).transpose()?;
+        settings.token = self.node_token_file.map(|file| secret("node-token-file", &file)).transpose()?;
         settings.dial.tls_ca = self.tls_ca;
         settings.dial.tls_identity =
             self.tls_certificate.zip(self.tls_key).map(|(certificate, key)| TlsIdentity { certificate, key });
         settings.upload_timeout = self.upload_timeout;
         let options = &mut settings.options;
-        let authorization = self.authorization_file.map(|file| secret("authorization-file", &file)).transpose()?;
-        options.replica_authorization = authorization.and_then(|line| line.try_into().ok());
+        options.authorization_file =
+            self.authorization_file.map(|file| secret("authorization-file", &file)).transpose()?;
         options.volatile_methods = self.volatile.into_iter().collect();
         (options.log_age_max, options.log_bytes_max) = (self.log_age, self.log_size.get());
         (options.write_bytes_max, options.write_timeout) = (self.write_size.get(), self.write_timeout);

@@ -2,6 +2,7 @@
 
 mod access;
 mod copier;
+pub(crate) mod expiry;
 mod listeners;
 pub(crate) mod log;
 mod otlp;
@@ -92,7 +93,7 @@ async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Re
         }
         is_cancelled = true;
     };
-    let started = Supervisor::start_until(cancelled, config, meter, |transport| transport).await;
+    let started = Supervisor::start_until(cancelled, config, meter.clone(), |transport| transport).await;
     starting.end().await;
     let supervisor = match started {
         Ok(supervisor) => supervisor,
@@ -128,6 +129,7 @@ async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Re
     };
     let beside = [
         spawn(count(supervisor.clone())),
+        spawn(expiry::export(supervisor.clone(), Arc::clone(&settings), meter)),
         spawn(watchdog()),
         spawn(log.report_dropped()),
         spawn(reload(hangup, supervisor.clone(), file.to_owned(), settings, certificate)),
@@ -264,6 +266,7 @@ async fn apply(
         Reread::of(file, supervisor.file_config().await).await?;
     // Everything that can fail comes before the first change.
     supervisor.reload(config).await.map_err(|error| error.to_string())?;
+    let has_new_files = certificate.is_some() && loaded.is_some();
     let renewed = certificate.zip(loaded).is_some_and(|(certificate, new)| certificate.replace(new));
     if renewed {
         changes.push("certificate of the API".to_owned());
@@ -281,6 +284,11 @@ async fn apply(
     if known.copier != new.copier {
         changes.push("copier, from the next start on".to_owned());
     }
+    if has_new_files {
+        known.tls_certificate = new.tls_certificate;
+        known.tls_key = new.tls_key;
+    }
+    known.tls_client_ca = new.tls_client_ca;
     (known.token, known.local_viewers, known.client_authorities) =
         (new.token, new.local_viewers, new.client_authorities);
     Ok(changes)

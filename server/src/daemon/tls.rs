@@ -1,17 +1,15 @@
 //! The TLS settings of the API, and the certificates of its clients.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use quorate::config::read_file;
+use quorate::config::Renewed;
+use quorate_router::certificate::read_client_authorities;
 use quorate_server::{certificate::Certificate, checksum::hex};
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
+    DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, UnixTime, pem::PemObject},
-    server::{
-        WebPkiClientVerifier,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    pki_types::{CertificateDer, UnixTime},
+    server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 use std::{io, path::Path, sync::Arc, time::SystemTime};
 use x509_cert::{
@@ -92,7 +90,7 @@ impl ClientCertificate {
         let (own, others) = chain.split_first()?;
         let read = x509_cert::Certificate::from_der(own).ok()?.tbs_certificate;
         let is_signed =
-            authorities.is_some_and(|known| known.0.verify_client_cert(own, others, UnixTime::now()).is_ok());
+            authorities.is_some_and(|known| known.0.settled().verify_client_cert(own, others, UnixTime::now()).is_ok());
         let key = read.subject_public_key_info.to_der().ok()?;
         let validity = &read.validity;
         Some(Self {
@@ -123,18 +121,11 @@ fn names(of: &TbsCertificate) -> Vec<String> {
 
 /// The authorities whose certificates name clients.
 #[derive(Debug)]
-pub(crate) struct ClientAuthorities(Arc<dyn ClientCertVerifier>);
+pub(crate) struct ClientAuthorities(Renewed<Arc<dyn ClientCertVerifier>>);
 
 impl ClientAuthorities {
     pub(super) fn load(file: &Path) -> Result<ClientAuthorities, String> {
-        let unusable = |error: &dyn std::fmt::Display| format!("server.tls_client_ca {}: {error}", file.display());
-        let pem = read_file(file).map_err(|error| unusable(&error))?;
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(&pem) {
-            roots.add(certificate.map_err(|error| unusable(&error))?).map_err(|error| unusable(&error))?;
-        }
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-        Ok(ClientAuthorities(verifier.map_err(|error| unusable(&error))?))
+        let file = file.to_owned();
+        Renewed::new([file.clone()], move || read_client_authorities("server", &file)).map(ClientAuthorities)
     }
 }

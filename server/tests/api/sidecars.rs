@@ -238,3 +238,21 @@ async fn an_empty_node_whose_service_still_starts_delays_no_creation() {
     wait::until("it reports", LIMIT, || world.supervisor.sidecar_details().contains_key(&node)).await;
     wait::until_async("it is created", LIMIT, async || create(&world, "b").await.is_ok()).await;
 }
+
+#[actix_web::test]
+async fn no_client_acknowledges_for_sidecars() {
+    use actix_web::http::Method;
+
+    let (_sidecars, world, repository) = Sidecars::start().await;
+    let mut primary = world.send(Method::POST, "/api/v1/lookup", Some(&json!({ "path": "a" }))).await.1["data"].take();
+    let target = quorate::rules::election::Target::Id(repository);
+    let generation = async || world.supervisor.repository(&target).await.unwrap().facts.generation;
+    let before = generation().await;
+    for claimed in ["v", "another"] {
+        primary["virtual_storage"] = claimed.into();
+        let written = json!({ "primary": primary, "acknowledged": [primary["storage"]] });
+        let (status, refused) = world.send(Method::POST, "/api/v1/acknowledge", Some(&written)).await;
+        assert!(status == 409 && refused.to_string().contains("on sidecars"), "{refused}");
+    }
+    assert_eq!(generation().await, before);
+}

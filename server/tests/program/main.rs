@@ -2,6 +2,7 @@
 
 mod backups;
 mod copies;
+mod credentials;
 mod daily;
 mod doubts;
 mod drills;
@@ -182,7 +183,7 @@ fn a_renewed_certificate_is_used_without_a_restart_or_a_signal() {
     }
     fs::write(path("key.pem"), made.signing_key.serialize_pem()).unwrap();
     until("the new certificate is used", || asked(&path("cert.pem")).1.contains("g1"));
-    assert_eq!(program.log().matches("changed certificates cannot be used").count(), 1, "{}", program.log());
+    assert_eq!(program.log().matches("changed credentials cannot be used").count(), 1, "{}", program.log());
     assert_eq!(asked(&path("old.pem")).0, 3, "the old one is gone");
     // A client certificate is as good as a token once the configuration lists it.
     let client = rcgen::generate_simple_self_signed(["ops".to_owned()]).unwrap();

@@ -150,6 +150,15 @@ fn client_certificates_expire_and_can_be_renewed() {
     };
     assert!(asked(&first, &laptop_key).1.contains("g1"));
     assert!(asked(&renewed, &laptop_key).1.contains("g1"), "with the same key");
+    let mut of_next = CertificateParams::default();
+    of_next.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let next = CertifiedIssuer::self_signed(of_next, KeyPair::generate().unwrap()).unwrap();
+    let pair = KeyPair::generate().unwrap();
+    let signed = write(at, "next.pem", &params("batch.example.com", 2090).signed_by(&pair, &next).unwrap().pem());
+    let next_key = write(at, "next.key", &pair.serialize_pem());
+    assert_eq!(asked(&signed, &next_key).0, 4, "of an unknown CA");
+    write(at, "ca.pem", &(authority.pem() + &next.pem()));
+    until("the added CA counts without a signal", || asked(&signed, &next_key).1.contains("g1"));
     assert_eq!(asked(&expired, &laptop_key).0, 4, "expired");
     for (name, year, code) in
         [("batch.example.com", 2090, None), ("batch.example.com", 2020, Some(4)), ("other", 2090, Some(4))]

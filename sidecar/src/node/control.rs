@@ -235,6 +235,7 @@ impl Session<'_> {
 
         let mut details = Box::new(node.engine.details());
         node.membership.identity.describe(&mut details);
+        details.certificate_expiry.clone_from(&node.certificate_expiry.borrow());
         let (findings, totals) = node.engine.findings();
         let report = Report {
             log: node.membership.log(),

@@ -60,6 +60,7 @@ use quorate::{
     },
 };
 use std::{
+    collections::BTreeMap,
     convert::Infallible,
     io,
     path::PathBuf,
@@ -144,6 +145,7 @@ struct Node {
     /// Each write in progress has a receiver.
     writes: Mutex<watch::Sender<()>>,
     was_called: AtomicBool,
+    certificate_expiry: watch::Sender<BTreeMap<String, u64>>,
     is_closed: watch::Sender<bool>,
 }
 
@@ -197,9 +199,9 @@ impl Sidecar {
         let disk = simulated.is_none().then(|| directory.clone());
         let (epochs, network) = simulated.map(|of| (of.epochs, of.network)).unzip();
         let (health, plain) = (Arc::new(Health::new()), service::boxed(service));
-        let credential = options.replica_authorization.clone();
+        let own_options = Arc::new(options.clone());
         let own = service::boxed(plain.clone().map_request(move |mut request: Request<Body>| {
-            request.headers_mut().extend(credential.clone().map(|credential| (AUTHORIZATION, credential)));
+            request.headers_mut().extend(own_options.authorization().map(|credential| (AUTHORIZATION, credential)));
             request
         }));
         let snapshots = snapshots.unwrap_or_else(|| Arc::new(Methods::new(own.clone())));
@@ -232,6 +234,7 @@ impl Sidecar {
             upload_timeout,
             writes,
             was_called,
+            certificate_expiry: watch::Sender::default(),
             is_closed,
         });
         let mut tasks = JoinSet::new();
@@ -309,6 +312,12 @@ impl Sidecar {
     pub fn service_has_ended(&self) {
         self.node.engine.shared.handlers.service_ended();
         self.node.engine.shared.positions.service_ended();
+    }
+
+    /// Sets what supervisors export about the certificates of this process: Unix seconds, by setting.
+    #[doc(hidden)] // For the binary.
+    pub fn set_certificate_expiry(&self, expiry: BTreeMap<String, u64>) {
+        self.node.certificate_expiry.send_replace(expiry);
     }
 
     /// Reports the node as down at once, because its service has ended.

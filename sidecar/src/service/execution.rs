@@ -120,8 +120,8 @@ impl Job {
         span.set("quorate.role", role);
         headers.insert("quorate-role", HeaderValue::from_static(role));
         positions::attach(headers, self.execution.position);
-        if let Some(credential) = shared.options.replica_authorization.as_ref().filter(|_| self.is_replay()) {
-            headers.insert(http::header::AUTHORIZATION, credential.clone());
+        if let Some(credential) = shared.options.authorization().filter(|_| self.is_replay()) {
+            headers.insert(http::header::AUTHORIZATION, credential);
         }
 
         let responded = async {

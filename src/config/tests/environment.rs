@@ -247,6 +247,12 @@ fn samples(password: &str) -> Vec<Sample<'_>> {
         ("virtual_storage.node.storage", "g9", |c| first(c).storage.to_string(), "g9"),
         ("virtual_storage.node.address", "tcp://x:1", |c| first(c).address.clone(), "tcp://x:1"),
         (
+            "virtual_storage.node.token_file",
+            password,
+            |c| first(c).token.as_ref().map(Secret::current).unwrap_or_default(),
+            "p",
+        ),
+        (
             "virtual_storage.node.token",
             "hunter2",
             |c| first(c).token.as_ref().map(|token| token.expose().to_owned()).unwrap_or_default(),

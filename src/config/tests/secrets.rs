@@ -45,3 +45,29 @@ fn a_token_is_read_and_never_shown() {
         assert!(error.contains(said) && !error.contains("4711"), "{error}");
     }
 }
+
+#[test]
+fn a_token_file_is_checked_and_never_shown() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read = |tokens: &str, more: &str| {
+        std::fs::write(file.path(), tokens).unwrap();
+        Config::from_toml(&format!("{MINIMAL}\ntoken_file = {:?}\n{more}", file.path()))
+    };
+    let config = read("\u{feff}hunter2\r\n\r\nhunter3", "").unwrap();
+    assert_eq!(config.virtual_storages[0].nodes[0].token.as_ref().unwrap().current(), "hunter2");
+    assert!(!format!("{config:?}").contains("hunter"));
+    assert_eq!(read("hunter4", "").unwrap(), config, "a reload after a rotation reconnects no node");
+
+    for (tokens, more, expected) in [
+        ("\n", "", "1 to 16 lines"),
+        (&"hunter2\n".repeat(17), "", "1 to 16 lines"),
+        ("# old\nhunter2", "", "no comment"),
+        ("hunter2", "token = 'hunter2'", "only one of them"),
+    ] {
+        let error = read(tokens, more).unwrap_err().to_string();
+        assert!(
+            error.contains("node[0].token_file") && error.contains(expected) && !error.contains("hunter"),
+            "{error}"
+        );
+    }
+}

@@ -128,6 +128,8 @@ pub struct Details {
     pub release: String,
     /// Whether its service computes digests. `None`: not known yet.
     pub has_digest: Option<bool>,
+    /// When its certificates expire, in Unix seconds, by the flag that names the file.
+    pub certificate_expiry: std::collections::BTreeMap<String, u64>,
     /// Its replicas that are in doubt.
     pub doubts: Doubts,
     /// As in its [`Responder`](super::Responder).
@@ -144,6 +146,7 @@ impl Default for Details {
             versions: Versions::default(),
             release: "0.1.0".to_owned(),
             has_digest: None,
+            certificate_expiry: [].into(),
             doubts: Doubts::default(),
             instance: None,
             stamp: None,

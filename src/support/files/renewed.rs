@@ -3,13 +3,16 @@
 use std::{
     fmt::{self, Display},
     fs,
-    path::PathBuf,
-    sync::{Mutex, PoisonError},
-    time::SystemTime,
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, SystemTime},
 };
 
-/// A value made from files, such as certificates, which are renewed while a supervisor runs. It is made again when one of
-/// them has changed.
+/// How long [`Renewed::settled`] leaves a changed file to its writer, and the least time between two of its looks at the files.
+const SETTLE: Duration = Duration::from_millis(200);
+
+/// A value made from credential files, which are renewed while a process runs. It is made again when one of them has been written,
+/// replaced, or reached through another symbolic link.
 pub struct Renewed<T> {
     files: Vec<PathBuf>,
     make: Box<dyn Fn() -> Result<T, String> + Send + Sync>,
@@ -19,13 +22,38 @@ pub struct Renewed<T> {
 struct Current<T> {
     value: T,
     /// The files from which the value was made.
-    made_from: Vec<Stamp>,
+    made_from: Vec<Option<Stamp>>,
     /// Whether later files could not be used, which was logged.
     has_failed: bool,
+    /// When [`Renewed::settled`] last looked at the files.
+    checked_at: SystemTime,
 }
 
-/// Modification time and size of a file; `None` if there is none.
-type Stamp = Option<(SystemTime, u64)>;
+/// One version of a regular file.
+#[derive(PartialEq)]
+struct Stamp {
+    modified: SystemTime,
+    size: u64,
+    /// The inode and its ctime: `cp -p` and `rsync` can give a new token the size and the modification time of the old one.
+    #[cfg(unix)]
+    inode: (u64, i64, i64),
+}
+
+impl Stamp {
+    /// `None` for a missing file, and for a pipe, which can be read only once.
+    fn of(path: &Path) -> Option<Self> {
+        #[cfg(unix)]
+        use std::os::unix::fs::MetadataExt as _;
+
+        let file = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+        Some(Self {
+            modified: file.modified().ok()?,
+            size: file.len(),
+            #[cfg(unix)]
+            inode: (file.ino(), file.ctime(), file.ctime_nsec()),
+        })
+    }
+}
 
 impl<T: Clone> Renewed<T> {
     /// Makes the first value. Fails if that is not possible.
@@ -36,7 +64,8 @@ impl<T: Clone> Renewed<T> {
         let files: Vec<PathBuf> = files.into_iter().collect();
         // Read first, so that a change in between is noticed later.
         let made_from = stamps(&files);
-        let current = Mutex::new(Current { value: make()?, made_from, has_failed: false });
+        let current =
+            Mutex::new(Current { value: make()?, made_from, has_failed: false, checked_at: SystemTime::UNIX_EPOCH });
         Ok(Self { files, make: Box::new(move || make().map_err(|error| error.to_string())), current })
     }
 
@@ -45,19 +74,52 @@ impl<T: Clone> Renewed<T> {
     #[must_use]
     pub fn get(&self) -> T {
         let stamps = stamps(&self.files);
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        self.renew(&mut self.lock(), stamps)
+    }
+
+    /// Like [`Renewed::get`], up to 400 ms later. Cheap enough for every call, and safe for a list of tokens or CAs, whose first
+    /// half looks valid while the second is being written.
+    #[doc(hidden)] // For the router and the daemon.
+    #[must_use]
+    #[allow(clippy::disallowed_methods, reason = "files carry the time of day")]
+    pub fn settled(&self) -> T {
+        self.settled_at(SystemTime::now())
+    }
+
+    fn settled_at(&self, now: SystemTime) -> T {
+        // In both directions, so that a clock that was set back stops no renewal.
+        let is_recent = |time| now.duration_since(time).unwrap_or_else(|ahead| ahead.duration()) < SETTLE;
+        // Locked throughout: after an idle time, a concurrent caller must not get the old value.
+        let mut current = self.lock();
+        if is_recent(current.checked_at) {
+            return current.value.clone();
+        }
+        current.checked_at = now;
+
+        let stamps = stamps(&self.files);
+        if stamps.iter().flatten().any(|stamp| is_recent(stamp.modified)) {
+            return current.value.clone();
+        }
+        self.renew(&mut current, stamps)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Current<T>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn renew(&self, current: &mut Current<T>, stamps: Vec<Option<Stamp>>) -> T {
         if stamps == current.made_from {
             current.has_failed = false;
             return current.value.clone();
         }
         match (self.make)() {
             Ok(value) => {
-                tracing::info!(files = ?self.files, "renewed certificates are used from now on");
-                *current = Current { value, made_from: stamps, has_failed: false };
+                tracing::info!(files = ?self.files, "renewed credentials are used from now on");
+                *current = Current { value, made_from: stamps, has_failed: false, checked_at: current.checked_at };
             }
             Err(error) => {
                 if !std::mem::replace(&mut current.has_failed, true) {
-                    tracing::warn!(%error, "changed certificates cannot be used; the last good ones stay until they can");
+                    tracing::warn!(files = ?self.files, %error, "changed credentials cannot be used; the last good ones stay");
                 }
             }
         }
@@ -65,9 +127,8 @@ impl<T: Clone> Renewed<T> {
     }
 }
 
-fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
-    let stamp = |path: &PathBuf| fs::metadata(path).and_then(|found| Ok((found.modified()?, found.len()))).ok();
-    files.iter().map(stamp).collect()
+fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {
+    files.iter().map(|path| Stamp::of(path)).collect()
 }
 
 impl<T> fmt::Debug for Renewed<T> {
@@ -79,7 +140,51 @@ impl<T> fmt::Debug for Renewed<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::{cell::RefCell, time::Duration};
+    use std::cell::RefCell;
+
+    fn at(seconds: u64) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    fn write_at(path: &Path, text: &str, seconds: u64) {
+        fs::write(path, text).unwrap();
+        fs::File::options().write(true).open(path).unwrap().set_modified(at(seconds)).unwrap();
+    }
+
+    fn text_of(path: PathBuf) -> Renewed<String> {
+        Renewed::new([path.clone()], move || fs::read_to_string(&path)).unwrap()
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_kubernetes_secret_of_the_same_size_and_time_is_read_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let publish = |version: &str| {
+            fs::create_dir(path(version)).unwrap();
+            write_at(&path(version).join("token"), version, 1);
+            std::os::unix::fs::symlink(version, path("..data_tmp")).unwrap();
+            fs::rename(path("..data_tmp"), path("..data")).unwrap();
+        };
+        publish("old");
+        std::os::unix::fs::symlink("..data/token", path("token")).unwrap();
+        let token = text_of(path("token"));
+        publish("new");
+        assert_eq!(token.get(), "new");
+    }
+
+    #[test]
+    fn a_list_is_not_used_while_it_is_being_written() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write_at(file.path(), "old", 1);
+        let list = text_of(file.path().to_owned());
+        write_at(file.path(), "new", 10);
+        assert_eq!(list.settled_at(at(10)), "old");
+        write_at(file.path(), "new old", 10);
+        assert_eq!(list.settled_at(at(11)), "new old");
+        write_at(file.path(), "new", 12);
+        assert_eq!(list.settled_at(at(5)), "new", "after the clock was set back");
+    }
 
     #[test]
     fn changed_files_are_read_again_and_unusable_ones_do_not_replace_the_last_good_ones() {

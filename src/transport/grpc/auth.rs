@@ -37,27 +37,26 @@ fn unix_seconds(clock: &WallClock) -> u64 {
     clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-fn key(secret: &Secret) -> Option<hmac::Key> {
-    let secret = secret.expose().as_bytes();
-    (!secret.is_empty()).then(|| hmac::Key::new(hmac::HMAC_SHA256, secret))
+fn key(token: &str) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes())
 }
 
 #[derive(Clone)]
 pub(crate) struct Signer {
-    key: hmac::Key,
+    token: Secret,
     clock: WallClock,
 }
 
 impl Signer {
     /// `None` for an empty secret, which would protect nothing.
     pub(crate) fn new(token: &Secret, clock: WallClock) -> Option<Self> {
-        Some(Self { key: key(token)?, clock })
+        (!token.expose().is_empty()).then(|| Self { token: token.clone(), clock })
     }
 
     pub(crate) fn sign(&self) -> Signature {
         let now = unix_seconds(&self.clock).to_string();
         let mut value = format!("{VERSION}.");
-        for byte in hmac::sign(&self.key, now.as_bytes()).as_ref() {
+        for byte in hmac::sign(&key(&self.token.current()), now.as_bytes()).as_ref() {
             let _ = write!(value, "{byte:02x}");
         }
         value.push('.');
@@ -127,7 +126,7 @@ impl From<AuthError> for Status {
     }
 }
 
-/// Checks signatures on a storage node. With an empty secret it rejects every call.
+/// Checks signatures on a storage node. It accepts all tokens of a [file](Secret::from_file), and with an empty secret no call.
 ///
 /// ```
 /// use quorate::{config::Secret, transport::grpc::auth::Verifier};
@@ -138,7 +137,7 @@ impl From<AuthError> for Status {
 /// ```
 #[derive(Clone)]
 pub struct Verifier {
-    key: Option<hmac::Key>,
+    token: Secret,
     clock: WallClock,
 }
 
@@ -154,7 +153,7 @@ impl Verifier {
     /// Creates a verifier with another clock.
     #[must_use]
     pub fn with_clock(token: &Secret, clock: WallClock) -> Self {
-        Self { key: key(token), clock }
+        Self { token: token.clone(), clock }
     }
 
     /// Checks a call's metadata. The error's text equals the label of Gitaly's metric.
@@ -178,8 +177,9 @@ impl Verifier {
             return Err(AuthError::WrongVersion);
         }
         let signature = unhex(signature).ok_or(AuthError::WrongSignature)?;
-        let key = self.key.as_ref().ok_or(AuthError::WrongSignature)?;
-        hmac::verify(key, signed.as_bytes(), &signature).map_err(|_| AuthError::WrongSignature)?;
+        if !self.token.accepts(|token| hmac::verify(&key(token), signed.as_bytes(), &signature).is_ok()) {
+            return Err(AuthError::WrongSignature);
+        }
         let signed: u64 = signed.parse().map_err(|_| AuthError::NoTimestamp)?;
         let now = unix_seconds(&self.clock);
         if now.saturating_sub(signed) > window.as_secs() {

@@ -57,6 +57,8 @@ struct Inner {
     calls: CallsInProgress,
     /// Whether the last probe was answered with NOT_SERVING, as by a server that finishes its calls before it ends.
     shuts_down: AtomicBool,
+    /// Whether the last probe was refused for the time in its signature.
+    has_clock_skew: AtomicBool,
     fence: FenceSupport,
     credentials: Credentials,
 }
@@ -64,7 +66,15 @@ struct Inner {
 impl GrpcProbe {
     pub(super) fn new(dialer: Dialer, kept: watch::Sender<NodeChannel>, calls: CallsInProgress) -> Self {
         let (fence, credentials) = (FenceSupport::default(), Credentials::default());
-        Self(Arc::new(Inner { dialer, kept, calls, shuts_down: AtomicBool::new(false), fence, credentials }))
+        Self(Arc::new(Inner {
+            dialer,
+            kept,
+            calls,
+            shuts_down: AtomicBool::new(false),
+            has_clock_skew: AtomicBool::new(false),
+            fence,
+            credentials,
+        }))
     }
 }
 
@@ -129,11 +139,17 @@ impl HealthProbe for GrpcProbe {
 
     fn cause(&self, evidence: Evidence) -> Option<String> {
         let connector = &self.0.dialer.connector;
+        if self.0.is_clock_skew(evidence) {
+            return Some(format!("the clock of {} is more than five minutes from ours", connector.address()));
+        }
         let mismatch = connector.mismatch().filter(|_| evidence == Evidence::Misconfigured(Misconfigured::Tls));
         Some(mismatch.unwrap_or_else(|| connector.address()))
     }
 
     fn reason(&self, evidence: Evidence) -> &'static str {
+        if self.0.is_clock_skew(evidence) {
+            return "clock_skew";
+        }
         let problem = self.0.dialer.connector.client_certificate();
         match problem.filter(|_| evidence == Evidence::Misconfigured(Misconfigured::Tls)) {
             Some(ClientCertificate::Missing) => "client_certificate_missing",
@@ -184,6 +200,11 @@ impl HealthProbe for GrpcProbe {
 }
 
 impl Inner {
+    fn is_clock_skew(&self, evidence: Evidence) -> bool {
+        evidence == Evidence::Misconfigured(Misconfigured::Unauthenticated)
+            && self.has_clock_skew.load(Ordering::Acquire)
+    }
+
     /// Calls to a node that shuts down may finish, but not if it stops answering meanwhile.
     fn record_shutdown(&self, evidence: Evidence) {
         if matches!(evidence, Evidence::Ours(_)) {
@@ -241,6 +262,7 @@ impl Inner {
             connection.end_pause();
             answer = status(connection, id).await;
         }
+        self.has_clock_skew.store(answer.as_ref().is_err_and(fencing::TokenRefusal::is_clock_skew), Ordering::Release);
         answer.map_or_else(|failure| classify::status(&failure), status_evidence)
     }
 }

@@ -88,8 +88,8 @@ pub(crate) struct Address {
     pub(crate) config: Config,
     /// The schema of our tables; `None`: the role's `search_path` decides.
     pub(crate) schema: Schema,
-    /// The file with the password, if the URL has none.
-    password_file: Option<PathBuf>,
+    /// The password from a file, if the URL has none.
+    password_file: Option<Arc<files::Renewed<String>>>,
     /// The servers to try, in order; at least one.
     pub(crate) servers: Vec<ServerSocket>,
     pub(crate) last_used: Arc<Mutex<LastUsed>>,
@@ -171,24 +171,34 @@ impl Address {
             &[("disable", ()), ("prefer", ())],
         )?;
         given.times(&mut config)?;
-        let password_file = given.text("password_file")?.map(PathBuf::from);
+        let password_file = given.text("password_file")?.map(PathBuf::from).map(follow_password).transpose()?;
         let (tls, schema) = (given.tls(&mut config, &servers)?, given.schema()?);
         let (last_used, newest, losses) = (Arc::default(), Arc::default(), Arc::default());
         Ok(Address { config, schema, password_file, servers, last_used, newest, losses, tls })
     }
 
-    /// The settings for the next login. Reads the password file each time, since the password may have changed.
-    pub(crate) fn login(&self) -> Result<Config, StoreError> {
+    /// The settings for the next login, with the current password.
+    pub(crate) fn login(&self) -> Config {
         let mut config = self.config.clone();
-        if let Some(file) = &self.password_file {
-            let password = files::read_text_file(file).map_err(|error| {
-                let what = format!("{} cannot be read: {error}", file.display());
-                StoreError::with_source(StoreOp::Connect, StoreErrorKind::Authentication, what)
-            })?;
-            config.password(password.trim_end_matches(['\r', '\n']));
+        if let Some(password) = &self.password_file {
+            config.password(password.get());
         }
-        Ok(config)
+        config
     }
+}
+
+fn follow_password(file: PathBuf) -> Result<Arc<files::Renewed<String>>, StoreError> {
+    let password = files::Renewed::new([file.clone()], move || {
+        let text =
+            files::read_text_file(&file).map_err(|error| format!("{} cannot be read: {error}", file.display()))?;
+        match text.trim_end_matches(['\r', '\n']) {
+            "" => Err(format!("{} is empty: it must hold the password", file.display())),
+            password => Ok(password.to_owned()),
+        }
+    });
+    password
+        .map(Arc::new)
+        .map_err(|what| StoreError::with_source(StoreOp::Connect, StoreErrorKind::Authentication, what))
 }
 
 /// The unescaped parameters of the URL, from its path and its query.

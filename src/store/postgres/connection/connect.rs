@@ -166,8 +166,7 @@ impl Address {
         let secured = self.tls.secure(Box::new(socket), server, wanted).await;
         let opened = secured.map_err(refused(wanted == Encryption::IfOffered))?;
         let is_plain = opened.binding.is_none();
-        let unread = |error| Refused { error, by_rule: false, otherwise: false };
-        let mut config = self.login().map_err(unread)?;
+        let mut config = self.login();
         // `Direct`, because TLS is already set up and the driver must not request it.
         config.ssl_negotiation(SslNegotiation::Direct);
         config.ssl_mode(if is_plain { SslMode::Disable } else { SslMode::Require });

@@ -1,0 +1,311 @@
+//! The commands that `quorate init` prints, and the manual's procedures for the credentials that it writes.
+
+use crate::{
+    process::{PROGRAM, run, until},
+    server::Server,
+    sidecars::Process,
+};
+use quorate_blobs::proto::{Blob, blobs_client::BlobsClient};
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    fs,
+    io::{self, Write as _},
+    net::TcpStream,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    thread,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+
+/// The time within which a changed file applies.
+const RELOAD: Duration = Duration::from_millis(450);
+
+/// Three machines on loopback. They run in `live`; the operator edits `master`, and `original` stays as it was written.
+struct Site {
+    processes: Mutex<BTreeMap<String, Process>>,
+    /// The printed command for the CLI, without `status`.
+    cli: String,
+    hosts: [String; 3],
+    client: Mutex<ClientTlsConfig>,
+    written: AtomicUsize,
+    runtime: Runtime,
+    database: Server,
+    root: TempDir,
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("{}", fs::read_to_string(self.path("log")).unwrap_or_default());
+        }
+    }
+}
+
+impl Site {
+    fn start() -> Self {
+        // The ports are fixed, so each run has its own addresses.
+        let [.., high, low] = std::process::id().to_be_bytes();
+        let mut site = Site {
+            processes: Mutex::default(),
+            cli: String::new(),
+            hosts: [11, 12, 13].map(|last| format!("127.{high}.{low}.{last}")),
+            client: Mutex::default(),
+            written: AtomicUsize::new(0),
+            runtime: Runtime::new().unwrap(),
+            database: Server::new(),
+            root: tempfile::Builder::new().prefix("it's a site").tempdir().unwrap(),
+        };
+        site.database.control("start");
+        site.sql("CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'hunter@2'");
+        let printed = site.sh(&format!(
+            "mkdir {}; quorate init --out live --hosts {} --database {} --service tcp://{{host}}:2306 \
+             -- quorate storage --plain --name any --listen {{host}}:2306 --data {{host}}; cp -a live master; cp -a live original",
+            site.hosts.join(" "),
+            site.hosts.join(","),
+            site.database.url().replace("postgres@", "guarded:hunter%402@"),
+        ));
+        let mut commands: Vec<_> = printed.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        site.cli = commands.pop().unwrap().strip_suffix("status").unwrap().to_owned();
+        for command in commands {
+            site.spawn(command);
+        }
+        site.client = site.tls("live").into();
+        site.until_shown("status", "nodes 3 of 3 healthy");
+        for host in &site.hosts {
+            until("each supervisor is ready", || site.probe(host, "readyz").ends_with("ok"));
+        }
+        site
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    fn sql(&self, statements: &str) {
+        let client = self.runtime.block_on(quorate_test_postgres::raw(&self.database.url()));
+        self.runtime.block_on(client.batch_execute(statements)).unwrap();
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let path = format!("{}:{}", Path::new(PROGRAM).parent().unwrap().display(), std::env::var("PATH").unwrap());
+        let log = fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
+        let mut command = Command::new(PROGRAM);
+        command.args(["with-parent", "--", "sh", "-ec", script]).env("PATH", path).current_dir(&self.root);
+        command.stdin(Stdio::null()).stderr(log);
+        command
+    }
+
+    fn sh(&self, script: &str) -> String {
+        let done = self.shell(script).output().unwrap();
+        assert!(done.status.success(), "{script}");
+        String::from_utf8(done.stdout).unwrap()
+    }
+
+    fn spawn(&self, command: &str) {
+        let process = Process(self.shell(&format!("exec {command}")).spawn().unwrap());
+        self.processes.lock().unwrap().insert(command.to_owned(), process);
+    }
+
+    fn until_shown(&self, command: &str, text: &str) {
+        until(text, || self.sh(&format!("{} {command} || true", self.cli)).contains(text));
+    }
+
+    fn probe(&self, host: &str, path: &str) -> String {
+        let response = TcpStream::connect((host, 8471)).and_then(|mut socket| {
+            socket.set_read_timeout(Some(Duration::from_secs(10)))?;
+            socket.write_all(format!("GET /{path} HTTP/1.0\r\n\r\n").as_bytes())?;
+            io::read_to_string(socket)
+        });
+        response.unwrap_or_default()
+    }
+
+    /// Trusts the live CAs, and shows the client certificate of this copy.
+    fn tls(&self, copy: &str) -> ClientTlsConfig {
+        let read = |copy: &str, name: &str| fs::read(self.path(&format!("{copy}/client/{name}"))).unwrap();
+        let identity = Identity::from_pem(read(copy, "tls.pem"), read(copy, "tls.key"));
+        ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read("live", "ca.pem"))).identity(identity)
+    }
+
+    /// Over a new connection, to each router in turn.
+    fn put(&self, tenant: &str, tls: ClientTlsConfig) -> Result<(), Box<dyn Error>> {
+        let number = self.written.fetch_add(1, Relaxed);
+        let router = Endpoint::from_shared(format!("https://{}:8480", self.hosts[number % 3]))?.tls_config(tls)?;
+        let mut request = tonic::Request::new(Blob { key: number.to_string(), data: b"data".into() });
+        request.metadata_mut().insert("quorate-path", tenant.parse()?);
+        request.set_timeout(Duration::from_secs(60));
+        self.runtime.block_on(async { Ok(BlobsClient::new(router.connect().await?).put(request).await.map(drop)?) })
+    }
+
+    /// Its snapshots need new connections between the sidecars.
+    fn add_tenant(&self, name: &str) {
+        let add = format!("{} repo add {name} --reason test --yes", self.cli);
+        until("the tenant is added", || self.shell(&add).output().unwrap().status.success());
+        self.put(name, self.tls("live")).unwrap();
+        self.until_shown(&format!("explain {name}"), "Copies: 3 of 3");
+    }
+
+    /// Copies the files to one machine after the other, with writes in each mixed state.
+    fn deploy(&self) {
+        self.sh("cp master/client/* live/client");
+        *self.client.lock().unwrap() = self.tls("live");
+        for (host, copy) in self.hosts.iter().zip(["cp", "cp -p --remove-destination", "cp --backup"]) {
+            self.sh(&format!("{copy} master/hosts/{host}/* live/hosts/{host}"));
+            let copied = Instant::now();
+            until("the files apply", || copied.elapsed() > RELOAD);
+            let before = self.written.load(Relaxed);
+            until("each router is called", || self.written.load(Relaxed) > before + 3);
+        }
+    }
+
+    fn reload_supervisors(&self) {
+        let reloads = || fs::read_to_string(self.path("log")).unwrap().matches("configuration read again").count();
+        let before = reloads();
+        for (_, process) in self.processes.lock().unwrap().iter().filter(|(line, _)| line.starts_with("quorate serve"))
+        {
+            kill_process(Pid::from_child(&process.0), Signal::HUP).unwrap();
+        }
+        until("all have reloaded", || reloads() == before + 3);
+    }
+
+    /// Runs the commands below a heading of the manual.
+    fn follow(&self, heading: &str) {
+        let manual =
+            fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations/security.md")).unwrap();
+        let section = manual.split_once(&format!("### {heading}\n")).unwrap().1;
+        let block = section.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
+        let mut script = String::new();
+        for line in block.lines() {
+            let step: fn(&Self) = match line.split('#').next().unwrap().trim() {
+                "deploy" => Self::deploy,
+                "reload" => Self::reload_supervisors,
+                "renew" => |site| site.follow("Certificates"),
+                _ => {
+                    script += &format!("{line}\n");
+                    continue;
+                }
+            };
+            self.sh(&format!("cd master\n{}", std::mem::take(&mut script)));
+            step(self);
+        }
+        assert_eq!(script, "");
+    }
+
+    /// The series of both expiry metrics.
+    fn expiry(&self) -> BTreeMap<String, f64> {
+        let page = self.probe(&self.hosts[0], "metrics");
+        let lines = page.lines().filter(|line| line.contains("certificate_expiry_timestamp_seconds{"));
+        lines
+            .map(|line| line.rsplit_once(' ').unwrap())
+            .map(|(name, time)| (name.to_owned(), time.parse().unwrap()))
+            .collect()
+    }
+}
+
+#[test]
+fn the_printed_commands_start_a_cluster_whose_credentials_rotate_without_a_failed_call() {
+    let site = Site::start();
+    site.add_tenant("before");
+    until("five files of the daemon and two of each sidecar have a metric", || site.expiry().len() == 11);
+    let expiry = site.expiry();
+    for (series, time) in &expiry {
+        let days = ((time - UNIX_EPOCH.elapsed().unwrap().as_secs_f64()) / 86_400.0).round();
+        assert_eq!(days, if series.contains("ca\"") { 3_650.0 } else { 730.0 }, "{series}");
+    }
+
+    thread::scope(|scope| {
+        let operator = scope.spawn(|| {
+            for heading in ["The nodes' token", "The CA", "An API token", "The database's password"] {
+                if heading.ends_with("password") {
+                    site.sql("ALTER ROLE guarded PASSWORD 'hunter3'");
+                    site.sh("echo hunter3 >master/password.new");
+                }
+                site.follow(heading);
+            }
+        });
+        while !operator.is_finished() {
+            let tls = site.client.lock().unwrap().clone();
+            site.put("before", tls).unwrap();
+        }
+    });
+
+    assert!(site.put("before", site.tls("original")).is_err(), "the old CA is refused");
+    assert_eq!(site.sh(&format!("{} nodes || echo $?", site.cli)), "4\n", "the old API token is refused");
+    site.sh("cp master/admin.token live");
+    site.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'guarded'");
+    // A new process knows only the new credentials.
+    let (command, mut sidecar) = site.processes.lock().unwrap().pop_last().unwrap();
+    kill_process(Pid::from_child(&sidecar.0), Signal::TERM).unwrap();
+    sidecar.0.wait().unwrap();
+    site.spawn(&command);
+    site.until_shown("status", "nodes 3 of 3 healthy");
+    site.add_tenant("after");
+    until("the metrics show the renewal", || {
+        site.expiry().iter().filter(|(series, time)| **time > expiry[*series]).count() == 11
+    });
+
+    site.sh(&format!("cp original/hosts/{0}/token live/hosts/{0}", site.hosts[0]));
+    site.until_shown("node g2", "`token` is missing or wrong");
+    site.sh("if cat master/admin.token master/hosts/*/token master/password.new | grep -qFf - log; then exit 1; fi");
+}
+
+#[test]
+fn each_machine_gets_only_its_own_secrets_and_a_valid_configuration() {
+    let root = tempfile::tempdir().unwrap();
+    let path = |name: &str| root.path().join(name).display().to_string();
+    let out = format!("--out={}", path("out"));
+    let install = format!("--install={}", path("out/hosts/s.example"));
+    let arguments = [
+        "init",
+        &out,
+        &install,
+        "--hosts=s.example",
+        "--nodes=g.example,2001:db8::1",
+        "--database=postgres://q:hunter2@db.example/q",
+    ];
+    let (code, printed, errors) = run(&arguments);
+    assert_eq!(code, 0, "{errors}");
+    assert_eq!(["rsync", "quorate serve", "quorate sidecar"].map(|word| printed.matches(word).count()), [3, 1, 2]);
+
+    let file = path("out/hosts/s.example/quorate.toml");
+    let (code, _, errors) = run(&["config", "check", &file]);
+    assert_eq!(code, 0, "{errors}");
+    let config = fs::read_to_string(file).unwrap();
+    assert!(config.contains("verify-full") && !config.contains("hunter2") && !printed.contains("hunter2"));
+    let files = fs::read_dir(path("out/hosts/g.example")).unwrap().map(Result::unwrap);
+    let modes: BTreeMap<_, _> =
+        files.map(|file| (file.file_name(), file.metadata().unwrap().permissions().mode() & 0o777)).collect();
+    assert_eq!(modes, ["ca.pem", "tls.key", "tls.pem", "token"].map(|name| (name.into(), 0o600)).into());
+
+    let (code, _, errors) = run(&arguments);
+    assert!(code == 2 && errors.contains("new or empty"), "{errors}");
+}
+
+#[test]
+fn init_names_a_wrong_argument_and_writes_nothing() {
+    let root = tempfile::tempdir().unwrap();
+    let url = "postgres://q:hunter2@db.example/q";
+    for (hosts, database, expected) in [
+        ("a.example,A.example", url, "twice"),
+        ("../a", url, "DNS name"),
+        ("a.example:80", url, "without a port"),
+        ("a.example,127.0.0.1", url, "or none"),
+        ("127.0.0.1,127.0.0.2", url, "{host}"),
+        ("a.example", "sqlite:q.db", "postgres://"),
+        ("a.example", &format!("{url}?sslmode=maybe"), "sslmode"),
+    ] {
+        let (code, _, errors) =
+            run(&["init", "--hosts", hosts, "--database", database, "--out", root.path().to_str().unwrap()]);
+        assert!(code == 2 && errors.contains(expected) && !errors.contains("hunter2"), "{hosts}: {errors}");
+    }
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}
