@@ -50,7 +50,10 @@ async fn serve(node: &Node, mut incoming: Streaming<Bytes>, chunks: mpsc::Sender
     }
     let claim = route.claim.clone();
     if !restores {
-        let sent = node.engine.backup(&path, route, chunks).await;
+        // A supervisor of version 1 ends its stream instead.
+        let condition = unless_stalled(incoming.message().map_err(io::Error::other)).await?;
+        let condition = condition.and_then(|message| serde_json::from_slice(&message).ok());
+        let sent = node.engine.backup_unless(&path, route, condition, chunks).await;
         return sent.map(|()| Bytes::new()).map_err(|error| Ended::of(error, &claim).1);
     }
     let _running = node.writes.lock().unwrap_or_else(PoisonError::into_inner).subscribe();

@@ -5,7 +5,7 @@ use crate::{
     engine::{Engine, Error, Shared},
     mailbox::Notice,
     payload::{Body, CHUNK, Payload},
-    protocol::{Call, Executed, Refusal, RequestId, Route},
+    protocol::{Call, Executed, Position, Refusal, RequestId, Route},
     service,
     wire::unless_stalled,
 };
@@ -13,9 +13,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use quorate::rules::sidecar::Command;
+use quorate::rules::sidecar::{Command, ExportCondition, ExportHead, ExportStart};
 use std::{io, time::Duration};
 use tokio::{sync::mpsc, time::timeout};
+use xxhash_rust::xxh3::xxh3_128;
 
 /// The method of an entry whose request is an export. No URI has such a path.
 pub(crate) const RESTORE: &str = "<restore>";
@@ -25,6 +26,17 @@ const QUORUM_WITHIN: Duration = Duration::from_secs(30);
 impl Engine {
     /// Sends the service's export. It has every write that was acknowledged before, and is valid only if this returns without an error.
     pub async fn backup(&self, path: &str, route: Route, to: mpsc::Sender<Bytes>) -> Result<(), Error> {
+        self.backup_unless(path, route, None, to).await
+    }
+
+    /// With a condition the first message is an [`ExportHead`].
+    pub(crate) async fn backup_unless(
+        &self,
+        path: &str,
+        route: Route,
+        condition: Option<ExportCondition>,
+        to: mpsc::Sender<Bytes>,
+    ) -> Result<(), Error> {
         let (shared, failed) = (&self.shared, |error: io::Error| Error::Service(error.into()));
         let (limit, export) = (shared.options.write_timeout, Call::Export(route.claim.clone(), shared.name.clone()));
         let _turn = timeout(limit, shared.exports.acquire()).await.map_err(|_| Error::Refused(Refusal::Busy))?;
@@ -33,13 +45,30 @@ impl Engine {
             read.next().await?;
             shared.call(path, export).next().await
         };
-        let Notice::Export { pause, .. } = timeout(limit, paused).await.map_err(|_| Error::Unconfirmed)?? else {
+        let Notice::Export { pause, header, .. } = timeout(limit, paused).await.map_err(|_| Error::Unconfirmed)??
+        else {
             return Err(Error::Refused(Refusal::Interrupted));
         };
+
+        let condition = condition.as_ref();
+        let version = data_version(shared, path, header.position).await;
+        if version.is_some() && condition.is_some_and(|condition| condition.known == version) {
+            drop(pause);
+            // A primary that was replaced does not know of later writes.
+            timeout(limit, read.confirm()).await.map_err(|_| Error::Unconfirmed)??;
+            return announce(condition, ExportStart::Unchanged, &to).await.map_err(failed);
+        }
+
         let sent = async {
             let mut data = shared.snapshots.export(path);
-            let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await??;
+            let first = timeout(FIRST_BYTE_WITHIN, data.try_next()).await?;
             drop(pause);
+            match &first {
+                Ok(_) => announce(condition, ExportStart::Data { version }, &to).await?,
+                Err(error) if [io::ErrorKind::NotConnected, io::ErrorKind::TimedOut].contains(&error.kind()) => {}
+                Err(error) => announce(condition, ExportStart::Rejected(error.to_string()), &to).await?,
+            }
+            let mut next = first?;
             while let Some(mut rest) = next {
                 while !rest.is_empty() {
                     let chunk = rest.split_to(rest.len().min(CHUNK));
@@ -70,6 +99,22 @@ impl Engine {
         };
         self.shared.logged(path, route, RequestId(uuid::Uuid::new_v4().as_u128()), None, request).await.map(drop)
     }
+}
+
+async fn announce(condition: Option<&ExportCondition>, start: ExportStart, to: &mpsc::Sender<Bytes>) -> io::Result<()> {
+    let Some(condition) = condition else { return Ok(()) };
+    let head = serde_json::to_vec(&ExportHead { nonce: condition.nonce, start })?;
+    to.send(head.into()).await.map_err(io::Error::other)
+}
+
+/// Names the data of this replica while writes pause at a position. Equal positions would not do: an export may be of a replica that had
+/// diverged unnoticed. So the version changes with the node, and with each import, which begins another log.
+async fn data_version(shared: &Shared, path: &str, paused_at: Position) -> Option<String> {
+    let path = path.to_owned();
+    let head = shared.blocking(move |store| store.head(&path)).await.ok()?;
+    let Position { epoch, index, run } = head.unchanged_since.unwrap_or(paused_at);
+    let version = xxh3_128(format!("{} {} {epoch} {index} {run}", shared.name, head.log).as_bytes());
+    (head.data_position() == Some(paused_at)).then(|| format!("{version:032x}"))
 }
 
 /// An import that has failed may have replaced the data.

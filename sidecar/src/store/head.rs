@@ -38,6 +38,9 @@ pub(crate) struct Head {
     /// The time of its last successful write or import.
     #[serde(default)]
     pub(crate) changed: Option<Duration>,
+    /// The position after which it has logged only takeovers and verifications. `None`: its last entry may have changed the data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) unchanged_since: Option<Position>,
     /// Where its last log ended, while it has none and the service still has that data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) left_over: Option<Position>,
@@ -61,6 +64,11 @@ impl Head {
         self.bytes += size(entry);
         self.has_intent = false;
         self.verified.get_or_insert(now.0);
+
+        // Failed writes and settlements count as changes, because their handlers have run.
+        let keeps_data =
+            entry.write.as_ref().is_none_or(|write| service::purpose(&write.request) == Purpose::Verification);
+        self.unchanged_since = keeps_data.then(|| self.unchanged_since.unwrap_or(entry.previous));
 
         let Some(write) = &entry.write else { return };
         match service::purpose(&write.request) {

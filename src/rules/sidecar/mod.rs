@@ -4,6 +4,7 @@
 mod checks;
 mod control;
 mod creation;
+mod export;
 mod identity;
 mod report;
 mod versions;
@@ -11,6 +12,8 @@ mod versions;
 pub use checks::{Check, CheckKind, Doubts, needs_check};
 pub use control::{BackupCall, Command, FromSidecar, Hello, Order, Reply, Request, RequestKind, ToSidecar};
 pub use creation::{Creation, CreationRefusal, Holding, HoldingsQuery, Inventory, NodeData, first_replicas};
+#[doc(hidden)]
+pub use export::{ExportCondition, ExportHead, ExportStart};
 pub use identity::{Lineage, RESPONDER_KEY, Responder, Roster, Sightings, Stamp, is_same_disk, wrong_node};
 pub use report::{Condition, Finding, Report, Totals, Usage};
 pub use versions::{Details, SidecarMessage, SupervisorMessage, Versions};
