@@ -7,6 +7,7 @@ use crate::{
     handshake::{self, Version1Peers},
     link::{Link, Network, SilentPeers, Stream},
     mailbox::{Caller, Event, Notice},
+    metadata::MetadataBudget,
     options::Options,
     payload::{Body, Payload},
     protocol::{self, Call, Claim, Input, Refusal, RequestId, Retry, Route, Write},
@@ -104,6 +105,9 @@ pub enum Error {
     /// The log's disk has failed. A write may have been applied.
     #[error("the log cannot be written or read: {0}")]
     Log(Arc<io::Error>),
+    /// The primary has no room for the write. It had no effect.
+    #[error("{0}")]
+    DiskFull(io::Error),
 }
 
 pub(crate) struct Shared {
@@ -120,6 +124,7 @@ pub(crate) struct Shared {
     pub(crate) doubts: Doubts,
     pub(crate) is_surveyed: watch::Sender<bool>,
     pub(crate) debts: Debts,
+    pub(crate) metadata: MetadataBudget,
     pub(crate) digests: Digests,
     pub(crate) handlers: Handlers,
     pub(crate) positions: Positions,
@@ -263,6 +268,7 @@ impl Engine {
             doubts: Doubts::default(),
             is_surveyed: watch::Sender::default(),
             debts: Debts::default(),
+            metadata: MetadataBudget::new(),
             digests: Digests::default(),
             handlers: Handlers::default(),
             positions: Positions::open(directory)?,

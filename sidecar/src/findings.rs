@@ -24,6 +24,8 @@ const BLOCKED_MIN: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Blocked,
+    /// The node's disk is nearly full.
+    Disk,
     /// For a digest.
     Paused,
     Failing,

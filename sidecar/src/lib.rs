@@ -13,6 +13,7 @@
 //! | `driver` | the task of one repository, which carries out the protocol's effects |
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
 //! | `log`, `store`, `sweep` | one repository's log; the logs and request tables of all on disk, their recovery and expiry |
+//! | `disk`, `metadata` | what may use the free space; how much metadata may wait |
 //! | `link`, `handshake`, `wire`, `throttle` | streams between engines, their version, format and rate |
 //! | `checksum` | detects damage on disk and in transit |
 //! | `snapshot` | whole repositories: export, import, transfer and backups |
@@ -24,6 +25,7 @@
 
 mod callers;
 mod checksum;
+mod disk;
 mod doubts;
 mod driver;
 mod engine;
@@ -34,6 +36,7 @@ mod handshake;
 mod link;
 mod log;
 mod mailbox;
+mod metadata;
 mod node;
 mod options;
 mod payload;

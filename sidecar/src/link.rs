@@ -1,6 +1,7 @@
 //! Carries messages to another engine. The protocol survives their loss, so a link drops what it cannot send.
 
 use crate::{
+    disk::Need,
     engine::Shared,
     handshake::{self, CONNECT_WITHIN},
     log::give_up,
@@ -149,6 +150,10 @@ async fn pump(
 pub(crate) async fn receive(shared: &Arc<Shared>, from: Storage, mut stream: Framed) -> io::Result<()> {
     while !stream.has_ended().await? {
         let (MessageHead { path, message, standing }, entries) = stream.read_message(&shared.store.spool).await?;
+        if !entries.is_empty() {
+            // A write that meets a full disk would leave its replica in doubt.
+            shared.store.disk.room().check(Need::Serving, 0)?;
+        }
         shared.silent.all().remove(&from);
         shared.repositories.mailbox(shared, &path).message(from.clone(), message.map(|_| entries), standing);
     }

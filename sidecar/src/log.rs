@@ -80,6 +80,13 @@ impl Log {
     }
 
     pub(crate) async fn append(&mut self, mut entry: Entry<Payload>) -> io::Result<()> {
+        if let Some(write) = &mut entry.write {
+            write.request.reservation = None;
+            if write.digest.is_none() {
+                // No replica executes a rejected write, and its caller may not even have credentials.
+                write.request.clear_content();
+            }
+        }
         let (now, is_small) = (self.shared.now(), payloads(&mut entry).all(|payload| payload.file.is_none()));
         self.appended = is_small.then(|| entry.clone());
         self.access(is_small, move |store, path, head| store.append(path, head, now, entry)).await
@@ -107,7 +114,7 @@ pub(crate) fn give_up(shared: &Arc<Shared>, path: &str, Unreadable { log, index,
     tracing::error!(%error, path, index, "an entry of the log is unreadable");
     let why = format!("entry {index} of its log is unreadable, so replicas that lack it import a snapshot: {error}");
     shared.findings.set_damaged(path, &shared.name, &why);
-    shared.repositories.mailbox(shared, path).post(Event::Trim(Trim { log, expired: 0, excess: index }));
+    shared.repositories.mailbox(shared, path).post(Event::Trim(Trim { log, expired: 0, oversize: 0, excess: index }));
 }
 
 /// Verifies the body of a row of the request table.

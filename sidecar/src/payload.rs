@@ -1,7 +1,11 @@
 //! A complete request or response. A large body is a file, so that memory does not grow with the size of a write.
 
 use crate::store::{classify, damaged};
-use crate::{callers::Fingerprint, service::digests::Comparison};
+use crate::{
+    callers::Fingerprint,
+    disk::{Disk, Need},
+    service::digests::Comparison,
+};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -15,8 +19,13 @@ use std::{
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
-use tokio::runtime::Handle;
+use tokio::{
+    runtime::Handle,
+    sync::OwnedSemaphorePermit,
+    time::{Instant, sleep},
+};
 use tower::BoxError;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -24,6 +33,9 @@ use xxhash_rust::xxh3::Xxh3;
 const INLINE_MAX: usize = 64 * 1_024;
 /// The size of the pieces in which files are read.
 pub(crate) const CHUNK: usize = 256 * 1_024;
+/// How long a body waits for the log to make room, and the pause between its attempts.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(2);
+const ROOM_PAUSE: Duration = Duration::from_millis(50);
 
 /// The method of a response that stands for an unreadable one in the request table.
 const LOST: &str = "<lost>";
@@ -52,6 +64,9 @@ pub(crate) struct Payload {
     pub(crate) comparison: Option<Box<Comparison>>,
     #[serde(skip)]
     pub(crate) file: Option<Arc<SpoolFile>>,
+    /// Counts the metadata of a client's write until it is logged or dropped, which can be long after its call has ended.
+    #[serde(skip)]
+    pub(crate) reservation: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -104,6 +119,12 @@ impl Payload {
 
     pub(crate) fn size(&self) -> u64 {
         self.length + (self.headers.size() + self.trailers.as_ref().map_or(0, Metadata::size)) as u64
+    }
+
+    /// Drops the metadata and the body.
+    pub(crate) fn clear_content(&mut self) {
+        let Self { method, fingerprint, comparison, .. } = std::mem::take(self);
+        *self = Self { method, fingerprint, comparison, ..Self::of(Bytes::new()) };
     }
 
     /// Keeps the place of an unreadable response, so that its write is not executed again. A peer of version 1 serves its status.
@@ -203,25 +224,55 @@ pub(crate) enum Incomplete {
     Disk(io::Error),
 }
 
-pub(crate) struct Spool(PathBuf);
+pub(crate) struct Spool {
+    directory: PathBuf,
+    disk: Arc<Disk>,
+}
 
 impl Spool {
     /// Empties the directory.
     pub(crate) fn open(directory: PathBuf) -> io::Result<Self> {
+        Self::on(Arc::new(Disk::of(Some(directory.clone()))), directory)
+    }
+
+    /// The same on the log's disk.
+    pub(crate) fn on(disk: Arc<Disk>, directory: PathBuf) -> io::Result<Self> {
         if directory.exists() {
             fs::remove_dir_all(&directory)?;
         }
         fs::DirBuilder::new().mode(0o700).create(&directory)?;
-        Ok(Self(directory))
+        Ok(Self { directory, disk })
     }
 
     pub(crate) fn new_name(&self) -> SpoolFile {
-        SpoolFile(self.0.join(uuid::Uuid::new_v4().simple().to_string()))
+        SpoolFile(self.directory.join(uuid::Uuid::new_v4().simple().to_string()))
     }
 
-    /// Reads a body to its end. Returns it with the digest of its bytes.
+    /// Reads a request to its end. Returns it with the digest of its bytes.
     pub(crate) async fn receive(
         &self,
+        headers: &HeaderMap,
+        body: Body,
+        limit: u64,
+    ) -> Result<(Payload, u64), Incomplete> {
+        self.disk.room().check(Need::Write, 0).map_err(Incomplete::Disk)?;
+        self.read(Need::Upload, headers, body, limit).await
+    }
+
+    /// The same for a response. It may use more of the disk, because its loss would leave the replica in doubt.
+    #[expect(dead_code)]
+    pub(crate) async fn receive_response(
+        &self,
+        headers: &HeaderMap,
+        body: Body,
+        limit: u64,
+    ) -> Result<(Payload, u64), Incomplete> {
+        self.read(Need::Serving, headers, body, limit).await
+    }
+
+    async fn read(
+        &self,
+        need: Need,
         headers: &HeaderMap,
         mut body: Body,
         limit: u64,
@@ -240,7 +291,7 @@ impl Spool {
             if payload.length > limit {
                 return Err(Incomplete::TooLarge);
             } else if buffer.len() > INLINE_MAX {
-                self.spill(&mut file, &mut buffer).await.map_err(Incomplete::Disk)?;
+                self.spill(need, &mut file, &mut buffer).await.map_err(Incomplete::Disk)?;
             }
         }
         match file {
@@ -254,18 +305,20 @@ impl Spool {
         Ok((payload, digest.digest()))
     }
 
-    async fn spill(&self, file: &mut Option<Spooling>, buffer: &mut Vec<u8>) -> io::Result<()> {
+    async fn spill(&self, need: Need, file: &mut Option<Spooling>, buffer: &mut Vec<u8>) -> io::Result<()> {
         let file = match file {
             Some(open) => open,
-            None => file.insert(self.create().await?),
+            None => file.insert(Spooling { need, ..self.create().await? }),
         };
         file.write(std::mem::take(buffer).into()).await
     }
 
     pub(crate) async fn create(&self) -> io::Result<Spooling> {
         let name = self.new_name();
+        let disk = Arc::clone(&self.disk);
         // If this future is dropped, the name must be removed after the file was created.
-        elsewhere(|| Ok(Spooling { file: Arc::new(File::create_new(name.path())?), name })).await?
+        elsewhere(|| Ok(Spooling { file: Arc::new(File::create_new(name.path())?), name, disk, need: Need::Upload }))
+            .await?
     }
 }
 
@@ -273,12 +326,25 @@ impl Spool {
 pub(crate) struct Spooling {
     pub(crate) name: SpoolFile,
     file: Arc<File>,
+    disk: Arc<Disk>,
+    need: Need,
 }
 
 impl Spooling {
+    /// Fails before the disk is full.
     pub(crate) async fn write(&self, bytes: Bytes) -> io::Result<()> {
-        let file = Arc::clone(&self.file);
-        elsewhere(move || (&*file).write_all(&bytes)).await?
+        let began = Instant::now();
+        let need = self.need;
+        loop {
+            let file = Arc::clone(&self.file);
+            let disk = Arc::clone(&self.disk);
+            let bytes = bytes.clone();
+            match elsewhere(move || disk.admit(need, bytes.len() as u64).map(|()| (&*file).write_all(&bytes))).await? {
+                Ok(written) => return written,
+                Err(full) if began.elapsed() >= ROOM_TIMEOUT => return Err(full),
+                Err(_) => sleep(ROOM_PAUSE).await,
+            }
+        }
     }
 
     /// Syncs a body at once, so that syncing the log does not have to find it.

@@ -26,6 +26,7 @@ pub(crate) async fn read(
     route: Route,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Error> {
+    let _reservation = shared.metadata.reserve(request.headers())?;
     let mut read = Read { caller: shared.call(path, Call::Read(route)), limit: shared.options.write_timeout };
     timeout(read.limit, read.caller.next()).await.map_err(|_| Error::Unconfirmed)??;
     let mut service = service::ready(shared).await.ok_or(Error::Refused(Refusal::ServiceUnavailable))?;

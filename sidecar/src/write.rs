@@ -2,6 +2,7 @@
 
 use crate::{
     callers::{self, Account, Fingerprint},
+    disk,
     engine::{Error, Shared},
     mailbox::random,
     payload::{Body, Incomplete, Payload},
@@ -25,6 +26,7 @@ pub(crate) async fn write(
     retry: Option<Retry>,
     request: Request<Body>,
 ) -> Result<Response<Body>, Error> {
+    let reservation = Some(Arc::new(shared.metadata.reserve(request.headers())?));
     let arrived = Instant::now();
     let (mut head, body) = request.into_parts();
     let method = head.uri.path();
@@ -36,11 +38,12 @@ pub(crate) async fn write(
     let limit = shared.options.write_bytes_max;
     let (request, digest) = shared.store.spool.receive(&head.headers, body, limit).await.map_err(|why| match why {
         Incomplete::TooLarge => Error::TooLarge(limit),
+        Incomplete::Disk(error) if disk::is_full(&error) => Error::DiskFull(error),
         why => Error::Incomplete(why.into()),
     })?;
     let caller = callers::identify(&head.headers, &shared.options.caller_keys);
     let fingerprint = Fingerprint { caller, request: digest };
-    let request = Payload { method: method.to_owned(), fingerprint: Some(fingerprint), ..request };
+    let request = Payload { method: method.to_owned(), fingerprint: Some(fingerprint), reservation, ..request };
 
     let account = Account::of(caller, path, method);
     let _turn = timeout(THROTTLED_MAX, shared.debts.admit(account)).await.map_err(|_| Error::Refused(Refusal::Busy))?;

@@ -183,15 +183,23 @@ impl Writer {
             let (mut entries, mut writes) = (Vec::new(), Vec::new());
             let answers = requests.into_iter().map(|request| self.stage(request, &mut entries, &mut writes));
             let answers: Vec<Answer> = answers.collect();
+            let mut undone = None;
             if broken.is_none() && !entries.is_empty() {
-                broken = self.commit(&entries).err();
+                match self.commit(&entries) {
+                    Ok(()) => {}
+                    Err(AppendError::Undone(error)) => {
+                        self.staged = self.durable.read().unwrap_or_else(PoisonError::into_inner).clone();
+                        undone = Some(error);
+                    }
+                    Err(AppendError::Unknown(error)) => broken = Some(error),
+                }
             }
             // A failure is not kept: these records are not needed to refuse outdated epochs.
             let written = self.writes.append(&writes);
             self.log.end.set_write(self.writes.last);
             let written = written.map_err(|error| failed(&sibling(&self.log.path, ".writes"), "written", error));
             for answer in answers {
-                self.answer(answer, broken.as_ref(), written.as_ref().err());
+                self.answer(answer, broken.as_ref().or(undone.as_ref()), written.as_ref().err());
             }
         }
     }
@@ -222,14 +230,14 @@ impl Writer {
         }
     }
 
-    fn commit(&mut self, entries: &[Entry]) -> Result<(), EpochStoreError> {
+    fn commit(&mut self, entries: &[Entry]) -> Result<(), AppendError<EpochStoreError>> {
         self.log.append(entries)?;
         let mut durable = self.durable.write().unwrap_or_else(PoisonError::into_inner);
         entries.iter().for_each(|entry| durable.apply(entry));
         drop(durable);
         let needed = self.staged.entry_count().saturating_mul(2).saturating_add(COMPACT_SLACK);
         if self.log.entries > needed.max(self.log.compact_above) {
-            self.log.compact(&self.staged)?;
+            self.log.compact(&self.staged).map_err(AppendError::Unknown)?;
         }
         Ok(())
     }
@@ -309,12 +317,13 @@ impl Log {
         Ok((log, table, id, is_new))
     }
 
-    fn append(&mut self, entries: &[Entry]) -> Result<(), EpochStoreError> {
-        let line = log::encode(entries).map_err(|error| failed(&self.path, "encoded", error.into()))?;
-        self.file
-            .write_all(&line)
-            .and_then(|()| self.file.sync_data())
-            .map_err(|error| failed(&self.path, "written", error))?;
+    fn append(&mut self, entries: &[Entry]) -> Result<(), AppendError<EpochStoreError>> {
+        let line =
+            log::encode(entries).map_err(|error| AppendError::Undone(failed(&self.path, "encoded", error.into())))?;
+        append_synced(&mut self.file, &line).map_err(|error| match error {
+            AppendError::Undone(error) => AppendError::Undone(failed(&self.path, "written", error)),
+            AppendError::Unknown(error) => AppendError::Unknown(failed(&self.path, "written", error)),
+        })?;
         self.entries += entries.len();
         self.end.set_entries(entries);
         Ok(())
@@ -344,6 +353,27 @@ impl Log {
         self.entries = entries.len();
         self.end.set_entries(&entries);
         sync_folder(&self.path).map_err(|error| failed(&self.path, "replaced", error))
+    }
+}
+
+/// What a failed append has left in its file.
+pub(super) enum AppendError<E> {
+    /// Nothing, so the next append can follow.
+    Undone(E),
+    Unknown(E),
+}
+
+/// On a full disk it cuts off what was written, which would otherwise spoil the next record.
+pub(super) fn append_synced(file: &mut File, bytes: &[u8]) -> Result<(), AppendError<io::Error>> {
+    let length = file.seek(SeekFrom::End(0)).map_err(AppendError::Unknown)?;
+    let Err(error) = file.write_all(bytes).and_then(|()| file.sync_data()) else { return Ok(()) };
+    if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        return Err(AppendError::Unknown(error));
+    }
+    match file.set_len(length).and_then(|()| file.sync_data()) {
+        Ok(()) => Err(AppendError::Undone(error)),
+        // Callers take the kind of a full disk for an error that passes.
+        Err(error) => Err(AppendError::Unknown(io::Error::other(error))),
     }
 }
 

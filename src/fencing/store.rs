@@ -105,7 +105,7 @@ pub enum EpochStoreError {
         problem: &'static str,
     },
     /// Reading or writing failed. After a failed write the store accepts nothing until it is opened again, because it
-    /// is unknown how much reached the disk.
+    /// is unknown how much reached the disk. Only after a full disk does it go on by itself.
     #[error("the epoch log {} cannot be {operation}: {source}", path.display())]
     Io {
         /// The log.

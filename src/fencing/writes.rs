@@ -5,7 +5,7 @@
 //! refused for that.
 
 use super::{
-    file::{replace_log, sync_folder, write_sibling},
+    file::{AppendError, append_synced, replace_log, sync_folder, write_sibling},
     log::{checked, with_checksum},
 };
 use crate::rules::{
@@ -92,8 +92,8 @@ impl WriteLog {
         if new.is_empty() {
             return Ok(());
         }
-        self.file.write_all(lines(&new).as_bytes())?;
-        self.file.sync_data()?;
+        append_synced(&mut self.file, lines(&new).as_bytes())
+            .map_err(|(AppendError::Undone(error) | AppendError::Unknown(error))| error)?;
         self.last = new.last().copied();
         self.lines = self.lines.saturating_add(new.len());
         let mut records = self.records.write().unwrap_or_else(PoisonError::into_inner);

@@ -251,8 +251,8 @@ impl Driver {
                 self.snapshots.extend(stream.map(|stream| (ticket, Snapshot::Arrived(Box::new(stream)))));
                 Input::Snapshot(ticket, header)
             }
-            Event::Trim(Trim { log, expired, excess }) => {
-                (log == self.log.head.log).then_some(Input::Trim { expired, excess })?
+            Event::Trim(Trim { log, expired, oversize, excess }) => {
+                (log == self.log.head.log).then_some(Input::Trim { expired, excess: excess.max(oversize) })?
             }
             Event::LogDamaged => return None,
             Event::Awaited(input, told) => return Some((input.into(), Some(told))),

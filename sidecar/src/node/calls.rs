@@ -70,6 +70,7 @@ impl Ended {
             ),
             Error::RequestIdReused => Self::new(Outcome::Unknown, Code::FailedPrecondition, error.to_string()),
             Error::TooLarge(_) => Self::new(Outcome::Invalid, Code::ResourceExhausted, error.to_string()),
+            Error::DiskFull(_) => Self::new(Outcome::Refused, Code::ResourceExhausted, error.to_string()),
             Error::Incomplete(_) => Self::invalid(error.to_string()),
             Error::NoQuorum => unavailable(Outcome::Refused, &error.to_string()),
             Error::Service(_) => unavailable(Outcome::Crashed, &error.to_string()),

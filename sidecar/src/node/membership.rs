@@ -4,7 +4,7 @@ use super::{
     health::{Cause, Health},
     identity::Identity,
 };
-use crate::{Epochs, protocol::Claim};
+use crate::{Epochs, disk, protocol::Claim};
 use futures_util::future::BoxFuture;
 use quorate::{
     elsewhere,
@@ -174,7 +174,11 @@ impl Epochs for Membership {
                 let Some((epoch, generation)) = recorded else { return Ok(()) };
                 epochs.record_write(repository, generation, epoch).await.map(drop)
             };
-            let failed = |error: &fencing::EpochStoreError| health.set(Cause::Epochs, Some(error.to_string()));
+            let failed = |error: &fencing::EpochStoreError| match error {
+                // The epoch log goes on when there is room, and the sweep reports the disk until then.
+                fencing::EpochStoreError::Io { source, .. } if disk::is_full(source) => {}
+                _ => health.set(Cause::Epochs, Some(error.to_string())),
+            };
             stored.await.inspect_err(failed).map_err(io::Error::other)
         })
     }

@@ -37,8 +37,8 @@ pub(super) fn in_use() -> io::Error {
     io::Error::new(io::ErrorKind::ResourceBusy, "another process uses the log")
 }
 
-pub(super) fn poisoned() -> io::Error {
-    io::Error::other("an earlier write to the log has failed: make room on its disk and restart")
+fn poisoned() -> io::Error {
+    io::Error::other("an earlier write to the log has failed")
 }
 
 pub(super) fn of_fjall(error: fjall::Error) -> io::Error {

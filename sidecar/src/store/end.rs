@@ -2,7 +2,7 @@
 //!
 //! It is overwritten in place, within one sector, after each sync. So it may be behind the log, but never ahead of it.
 
-use super::damage::in_use;
+use super::damage::{if_found, in_use};
 use crate::{
     checksum::{seal, unseal},
     wire::{decode, encode},
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     fs::{File, TryLockError},
     io,
-    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::Path,
 };
 
@@ -39,6 +39,12 @@ impl Locked {
             Err(TryLockError::WouldBlock) => Err(in_use()),
             Err(TryLockError::Error(error)) => Err(error),
         }
+    }
+
+    /// Whether the path still leads to this file.
+    pub(super) fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let own = self.0.metadata()?;
+        Ok(if_found(path.metadata())?.is_some_and(|found| (found.dev(), found.ino()) == (own.dev(), own.ino())))
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {

@@ -7,7 +7,11 @@ use super::{
     records::{Batch, Records, decode_value},
     size,
 };
-use crate::protocol::{Position, REQUEST_TTL};
+use crate::{
+    disk::Need,
+    payload::Payload,
+    protocol::{Position, REQUEST_TTL},
+};
 use quorate::rules::time::Timestamp;
 use std::{
     collections::BTreeMap,
@@ -21,12 +25,18 @@ use std::{
 const SWEPT_MAX: usize = 100_000;
 /// Maximum number of entries that are deleted in one commit.
 const BATCH: u64 = 1_000;
+/// Responses up to this size are kept even on a disk that is nearly full.
+const SMALL_RESPONSE: u64 = 4_096;
 
 /// Entries that a repository should give up, as in [`Input::Trim`](crate::protocol::Input::Trim).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Trim {
     pub(crate) log: u64,
+    /// The last entry that should go unless a replica needs it.
     pub(crate) expired: u64,
+    /// The last one beyond the configured size.
+    pub(crate) oversize: u64,
+    /// The last one that must go, because it is unreadable or the disk has no room for it.
     pub(crate) excess: u64,
 }
 
@@ -35,6 +45,7 @@ pub(crate) struct Trim {
 pub(crate) struct Sweeper {
     entries_from: u64,
     responses_from: u64,
+    large_responses_from: u64,
 }
 
 fn number(key: &[u8], at: usize) -> u64 {
@@ -50,7 +61,10 @@ impl Sweeper {
         age_max: Duration,
         bytes_max: u64,
     ) -> io::Result<BTreeMap<String, Trim>> {
+        let room = store.disk.measure_for_sweep();
         let records = store.records()?;
+        let mut left = records.bytes.load(Ordering::Relaxed);
+        store.table_bytes.store(records.keys.disk_space(), Ordering::Relaxed);
         records.put(b"clock".into(), &now.0)?;
         records.checkpoint()?;
         store.quarantine.expire(age_max)?;
@@ -66,8 +80,11 @@ impl Sweeper {
             records.contains(&record)?;
             store.delete(&record, &listed)?;
         }
+        self.shed_responses(store, room.shortfall(Need::Retention))?;
+
         let mut trims = BTreeMap::<String, Trim>::new();
-        let mut excess = records.bytes.load(Ordering::Relaxed).saturating_sub(bytes_max);
+        let target = room.log_target(left).min(bytes_max);
+        let limit = room.log_limit(left);
         for (at, row) in records.range(range(b'a', self.entries_from, u64::MAX)).take(SWEPT_MAX).enumerate() {
             let (listed, value) = row?;
             let (logged, log, index) = (number(&listed, 1), number(&listed, 9), number(&listed, 17));
@@ -75,7 +92,7 @@ impl Sweeper {
                 // An entry that is being committed may be a little older.
                 self.entries_from = logged.min(before(REQUEST_TTL));
             }
-            if excess == 0 && logged >= before(age_max) {
+            if left <= target && logged >= before(age_max) {
                 break;
             }
             let (path, size): (String, u64) = records.noting(decode_value(&listed, &value))?;
@@ -83,11 +100,40 @@ impl Sweeper {
                 store.delete_entry(&entry_key(log, index), &listed, size)?;
             } else {
                 let trim = trims.entry(path).or_default();
-                *trim = Trim { log, expired: index, excess: if excess > 0 { index } else { trim.excess } };
+                *trim = Trim {
+                    log,
+                    expired: index,
+                    oversize: if left > bytes_max { index } else { trim.oversize },
+                    excess: if left > limit { index } else { trim.excess },
+                };
             }
-            excess = excess.saturating_sub(size);
+            left = left.saturating_sub(size);
         }
         Ok(trims)
+    }
+
+    /// Frees so many bytes of the oldest large responses. Their rows stay, so a retry ends as unknown and is not executed again.
+    fn shed_responses(&mut self, store: &Store, mut bytes: u64) -> io::Result<()> {
+        if bytes == 0 {
+            return Ok(());
+        }
+        let records = store.records()?;
+        let first = key(b'x', &[&self.large_responses_from.max(self.responses_from).to_be_bytes()]);
+        let mut shed = Vec::new();
+        for row in records.range(first..vec![b'x' + 1]).take(SWEPT_MAX) {
+            let (listed, _) = row?;
+            self.large_responses_from = number(&listed, 1);
+            let record = key(b'r', &[&listed[9..]]);
+            if let Some(response) = records.get::<Payload>(&record)?.filter(|row| row.size() > SMALL_RESPONSE) {
+                bytes = bytes.saturating_sub(response.size());
+                records.put(record.clone(), &response.into_lost())?;
+                shed.push(record);
+            }
+            if bytes == 0 {
+                break;
+            }
+        }
+        store.delete_bodies(&shed)
     }
 }
 

@@ -25,6 +25,7 @@ mod fjall_files;
 pub(crate) mod fuzzing;
 mod head;
 mod paths;
+mod reclaim;
 mod records;
 mod recovery;
 mod witness;
@@ -42,13 +43,14 @@ pub(crate) use expiry::{Sweeper, Trim};
 pub(crate) use head::Head;
 
 use crate::{
+    disk::Disk,
     payload::{Payload, Spool},
     protocol::{Durable, Entry, Position, Purpose, RequestId, Stored},
     service,
 };
 use damage::Quarantine;
 use quorate::rules::time::Timestamp;
-use records::{Batch, decode_value};
+use records::{Batch, Fault, decode_value};
 use recovery::{Directory, OpenLog};
 use std::{
     fs, io,
@@ -56,7 +58,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -84,19 +86,22 @@ pub(crate) struct Unreadable {
     pub(crate) error: io::Error,
 }
 
-/// Keeps a damaged log from being replaced, so that its holder never writes to the next log what it has read from this one.
+/// Keeps a failed log from being reopened, so that its holder never writes to the next log what it has read from this one.
 pub(crate) struct Lease {
     _log: Arc<OpenLog>,
 }
 
 pub(crate) struct Store {
-    /// While a damaged log is replaced: what was wrong with it.
-    log: Mutex<Result<Arc<OpenLog>, String>>,
+    /// While a failed log is closed: what was wrong with it.
+    log: Mutex<Result<Arc<OpenLog>, Fault>>,
     has_lost_log: AtomicBool,
     directory: Directory,
     quarantine: Quarantine,
     bodies: PathBuf,
     pub(crate) spool: Spool,
+    pub(crate) disk: Arc<Disk>,
+    /// The size of fjall's tables at the last sweep.
+    table_bytes: AtomicU64,
     /// Held while an entry of a replaced log is deleted.
     deleting: Mutex<()>,
 }
@@ -134,7 +139,12 @@ pub(crate) fn size(entry: &Entry<Payload>) -> u64 {
 impl Store {
     /// Sets a damaged log aside. With `boot`, unsynced commits count as lost exactly if that has changed.
     pub(crate) fn open(path: &Path, boot: Option<String>) -> io::Result<Self> {
+        let is_simulated = boot.is_some();
         let directory = Directory::lock(path, boot)?;
+        let disk = Arc::new(Disk::of((!is_simulated).then(|| path.to_owned())));
+        // What the last process has spooled may fill the disk.
+        damage::if_found(fs::remove_dir_all(path.join("spool")))?;
+        reclaim::make_room_to_open(&disk, &path.join("bodies"))?;
         let log = directory.open_log()?;
         Ok(Self {
             has_lost_log: AtomicBool::new(log.has_lost_log),
@@ -142,21 +152,26 @@ impl Store {
             directory,
             quarantine: Quarantine::of(path),
             bodies: path.join("bodies"),
-            spool: Spool::open(path.join("spool"))?,
+            spool: Spool::on(Arc::clone(&disk), path.join("spool"))?,
+            disk,
+            table_bytes: AtomicU64::new(0),
             deleting: Mutex::default(),
         })
     }
 
-    fn log(&self) -> MutexGuard<'_, Result<Arc<OpenLog>, String>> {
+    fn log(&self) -> MutexGuard<'_, Result<Arc<OpenLog>, Fault>> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fails once damage was found.
+    /// Fails after a [`Fault`].
     fn records(&self) -> io::Result<Arc<OpenLog>> {
-        let refused = |why: &String| io::Error::other(format!("the log is damaged: {why}"));
-        let log = self.log();
-        let log = log.as_ref().map_err(refused)?;
-        log.damage.get().map_or_else(|| Ok(Arc::clone(log)), |why| Err(refused(why)))
+        let log = self.log().clone().map_err(io::Error::other)?;
+        log.fault().map_or(Ok(log), |fault| Err(io::Error::other(fault)))
+    }
+
+    /// The size of all entries. Does not block.
+    pub(crate) fn entry_bytes(&self) -> u64 {
+        self.log().as_ref().map_or(0, |log| log.bytes.load(Ordering::Relaxed))
     }
 
     /// Does not block.
@@ -164,26 +179,32 @@ impl Store {
         Ok(Lease { _log: self.records()? })
     }
 
-    /// Whether every access fails until [`Store::replace_damaged`]. Does not block.
-    pub(crate) fn is_damaged(&self) -> bool {
+    /// Whether every access fails until [`Store::reopen`]. Does not block.
+    pub(crate) fn has_failed(&self) -> bool {
         self.records().is_err()
     }
 
-    /// Sets a damaged log aside, and begins a new one. Fails while there is a [`Lease`].
-    pub(crate) fn replace_damaged(&self) -> io::Result<()> {
+    /// Recovers a log that has failed, or sets it aside if it is damaged. Fails while there is a [`Lease`].
+    pub(crate) fn reopen(&self) -> io::Result<()> {
         let mut slot = self.log();
-        let why = match slot.as_ref().map(|log| (log.damage.get(), Arc::strong_count(log))) {
-            Ok((None, _)) => return Ok(()),
-            Ok((Some(why), 1)) | Err(why) => why.clone(),
-            Ok((Some(why), _)) => return Err(io::Error::other(format!("it is damaged, and still in use: {why}"))),
+        let fault = match slot.as_ref().map(|log| (Arc::strong_count(log), log.fault())) {
+            Ok((_, None)) => return Ok(()),
+            Ok((1, Some(fault))) => fault,
+            Ok((_, Some(fault))) => return Err(io::Error::other(fault)),
+            Err(fault) => fault.clone(),
         };
-        let damaged = std::mem::replace(&mut *slot, Err(why.clone()));
+        let failed = std::mem::replace(&mut *slot, Err(fault.clone()));
         // Closing waits for the disk, which no user of the lock may.
         drop(slot);
-        drop(damaged);
+        drop(failed);
 
-        self.has_lost_log.store(true, Ordering::SeqCst);
-        let next = self.directory.replace_log(&why)?;
+        self.directory.check_in_place()?;
+        reclaim::make_room_to_open(&self.disk, &self.bodies)?;
+        let next = match fault {
+            Fault::Damage(why) => self.directory.replace_log(&why)?,
+            Fault::Write(_) => self.directory.open_log()?,
+        };
+        self.has_lost_log.fetch_or(next.has_lost_log, Ordering::SeqCst);
         *self.log() = Ok(Arc::new(next));
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! The key-value store under the log, with what shows that it is intact: a checksum in each value, and a [`Tally`] in each commit.
-//! After it has found damage, the store refuses all access until the log is replaced.
+//! After a [`Fault`] the store refuses all access until the log is opened again.
 
 use super::{
     FORMAT,
-    damage::{damaged, is_damage, of_fjall, poisoned},
+    damage::{damaged, is_damage, of_fjall},
     end::{End, Locked},
     fjall_files,
     witness::{Counts, Witness},
@@ -20,6 +20,7 @@ use std::{
     ops::Range,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError},
+    time::{Duration, Instant},
 };
 
 const CACHE_BYTES: u64 = 8 << 20;
@@ -31,6 +32,19 @@ const SEALED: u8 = 0xff;
 /// The first bytes of the keys whose records could be missing or outdated without any reader noticing.
 const TALLIED: &[u8] = b"dhrs";
 const TALLY_KEY: &[u8] = b"tally";
+/// How long a compaction waits for the memtable's flush.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why an open log cannot be used any more.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum Fault {
+    /// The log must be replaced.
+    #[error("the log is damaged: {0}")]
+    Damage(String),
+    /// A write has failed, as on a full disk. The log must be recovered as after a crash.
+    #[error("{0}")]
+    Write(String),
+}
 
 /// fjall can drop or reorder commits in the middle of a damaged journal. The digest then differs.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -90,8 +104,6 @@ struct Progress {
     synced: u64,
     /// What `log.end` says on disk.
     end_synced: u64,
-    /// A failed fsync may have dropped data that a later one would not report.
-    has_failed: bool,
     witness: Option<Witness>,
 }
 
@@ -112,7 +124,9 @@ pub(super) struct Records {
     progress: Mutex<Progress>,
     /// Held during an fsync, so that concurrent requests share the next one.
     syncing: Mutex<()>,
-    pub(super) damage: OnceLock<String>,
+    damage: OnceLock<String>,
+    /// The first write that has failed. A failed fsync may have dropped data that a later one would not report.
+    failure: OnceLock<String>,
     scanned: Once,
     pub(super) has_lost_log: bool,
     end_file: Arc<Locked>,
@@ -131,6 +145,7 @@ impl Records {
             progress: Mutex::default(),
             syncing: Mutex::default(),
             damage: OnceLock::new(),
+            failure: OnceLock::new(),
             scanned: Once::new(),
             has_lost_log,
             end_file,
@@ -160,6 +175,20 @@ impl Records {
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Does not block.
+    pub(super) fn fault(&self) -> Option<Fault> {
+        self.damage.get().cloned().map(Fault::Damage).or_else(|| self.failure.get().cloned().map(Fault::Write))
+    }
+
+    fn note_failure(&self, error: io::Error) -> io::Error {
+        self.failure.get_or_init(|| error.to_string());
+        error
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        self.failure.get().map_or(Ok(()), |why| Err(io::Error::other(why.clone())))
     }
 
     /// Remembers damage.
@@ -205,9 +234,7 @@ impl Records {
     /// The commit survives the process, and the witness knows of it before the caller can act on it.
     pub(super) fn commit(&self, changes: Batch) -> io::Result<()> {
         let mut progress = self.progress();
-        if progress.has_failed {
-            return Err(poisoned());
-        }
+        self.check_writable()?;
         let mut tally = Tally { commits: progress.tally.commits + 1, ..progress.tally };
         let mut batch = self.database.batch();
         for (key, value) in changes.0 {
@@ -225,12 +252,14 @@ impl Records {
         batch.insert(&self.keys, TALLY_KEY, encode_value(TALLY_KEY, &tally)?);
 
         if let Err(error) = batch.commit() {
+            let is_poisoned = matches!(error, fjall::Error::Poisoned);
+            let error = self.note_failure(of_fjall(error));
             drop(progress);
-            if matches!(error, fjall::Error::Poisoned) {
+            if is_poisoned {
                 // fjall does not say whether a compaction has met a full disk or damage. Reading everything tells.
                 self.scanned.call_once(|| _ = self.prefix(&[]).find(Result::is_err));
             }
-            return Err(of_fjall(error));
+            return Err(error);
         }
         if tally.digest != progress.tally.digest {
             progress.last_change = tally.commits;
@@ -247,8 +276,8 @@ impl Records {
 
     fn sync_up_to(&self, commit: u64) -> io::Result<()> {
         let _alone = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check_writable()?;
         let covered = match &*self.progress() {
-            progress if progress.has_failed => return Err(poisoned()),
             progress if progress.synced >= commit => return Ok(()),
             progress => progress.tally.commits,
         };
@@ -258,12 +287,30 @@ impl Records {
             // The process is out of descriptors, or the journal has just been replaced.
             Err(_) => self.database.persist(fjall::PersistMode::SyncData).map_err(of_fjall),
         };
-        synced.inspect_err(|_| self.progress().has_failed = true)?;
+        synced.map_err(|error| self.note_failure(error))?;
         End { format: FORMAT, synced: covered, has_lost_log: self.has_lost_log }.write(&self.end_file)?;
 
         let mut progress = self.progress();
         progress.synced = covered;
         progress.tell_witness()
+    }
+
+    /// Frees the space of deleted records. Commits go on meanwhile.
+    pub(super) fn compact(&self) -> io::Result<()> {
+        // Only opening the log deletes the tables that a failure has left.
+        let failed = |error| self.note_failure(of_fjall(error));
+        self.commit(Batch::default())?;
+        self.keys.rotate_memtable().map_err(failed)?;
+        // fjall's own wait never ends if the flush fails.
+        let began = Instant::now();
+        while self.keys.sealed_memtable_count() > 0 && self.fault().is_none() && began.elapsed() < FLUSH_TIMEOUT {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.keys.major_compact().map_err(failed)?;
+
+        // fjall deletes the former tables at the first rotation after a later commit.
+        self.commit(Batch::default())?;
+        self.keys.rotate_memtable().map(drop).map_err(failed)
     }
 
     /// Syncs the log and `log.end`. An idle node needs no fsync, although its clock is committed.

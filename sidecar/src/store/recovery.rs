@@ -57,7 +57,7 @@ impl Deref for OpenLog {
 
 impl Drop for OpenLog {
     fn drop(&mut self) {
-        if self.damage.get().is_none() && !std::thread::panicking() {
+        if self.fault().is_none() && !std::thread::panicking() {
             self.run.is_closed = true;
             // After a failure the next run has no proof, which is safe.
             _ = self.put(RUN_KEY.into(), &self.run).and_then(|()| self.checkpoint());
@@ -96,6 +96,14 @@ impl Directory {
         Ok(Self { path: path.to_owned(), end_file, boot })
     }
 
+    /// The service and the epoch log would not follow to another volume.
+    pub(super) fn check_in_place(&self) -> io::Result<()> {
+        if self.end_file.is_at(&self.path.join(end::NAME))? {
+            return Ok(());
+        }
+        Err(io::Error::other("the directory was emptied or unmounted: restart the sidecar"))
+    }
+
     pub(super) fn open_log(&self) -> io::Result<OpenLog> {
         let opened = catch_unwind(AssertUnwindSafe(|| self.recover()));
         match opened.unwrap_or_else(|_| Err(damaged("reading it has caused a panic"))) {
@@ -106,9 +114,7 @@ impl Directory {
 
     /// The log must be closed.
     pub(super) fn replace_log(&self, why: &str) -> io::Result<OpenLog> {
-        if !self.path.join(end::NAME).try_exists()? {
-            return Err(io::Error::other("the directory was emptied or unmounted: restart the sidecar"));
-        }
+        self.check_in_place()?;
         // No log has that many commits, so a crash leads here again.
         self.store_end(u64::MAX, true)?;
         Quarantine::of(&self.path).put(&self.path.join("log"), why)?;

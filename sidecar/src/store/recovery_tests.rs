@@ -152,10 +152,10 @@ async fn an_unreadable_row_closes_the_store_until_its_log_is_replaced_and_a_remo
     let other_row = records::encode_value(&response_key(1, RequestId(2)), &Payload::default()).unwrap();
     store.records().unwrap().keys.insert(response_key(1, RequestId(1)), other_row).unwrap();
     assert!(store.response(1, RequestId(1)).is_err() && store.load("a").is_err());
-    assert!(store.replace_damaged().is_err());
+    assert!(store.reopen().is_err());
 
     drop(lease);
-    store.replace_damaged().unwrap();
+    store.reopen().unwrap();
     assert!(store.has_lost_log() && store.damage_note().unwrap().ends_with("the checksum of a record does not match"));
     assert_eq!((store.paths().unwrap().count(), read_files(&store.bodies).len()), (0, 0));
     let aside = directory.path().join("damaged/log");

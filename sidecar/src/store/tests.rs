@@ -67,8 +67,11 @@ async fn the_oldest_entries_go_by_age_or_size_and_responses_stay_for_their_own_t
     let mut sweeper = Sweeper::default();
     let mut sweep = |now, age, bytes| sweeper.sweep(&store, now, age, bytes).unwrap().remove("a");
     assert_eq!(sweep(second(5), HOUR, u64::MAX), None);
-    assert_eq!(sweep(second(5), HOUR, 500_000), Some(Trim { log: 1, expired: 2, excess: 2 }));
-    assert_eq!(sweep(second(5), Duration::from_secs(1), 700_000), Some(Trim { log: 1, expired: 3, excess: 1 }));
+    assert_eq!(sweep(second(5), HOUR, 500_000), Some(Trim { log: 1, expired: 2, oversize: 2, excess: 0 }));
+    assert_eq!(
+        sweep(second(5), Duration::from_secs(1), 700_000),
+        Some(Trim { log: 1, expired: 3, oversize: 1, excess: 0 })
+    );
     store.trim("a", &mut head, at(4)).unwrap();
     assert_eq!(
         (sweep(second(5), Duration::ZERO, 0), store.records().unwrap().bytes.load(Ordering::Relaxed)),

@@ -5,7 +5,9 @@ mod backups;
 mod cluster;
 mod commands;
 mod damage;
+mod disks;
 mod failovers;
+mod metadata;
 mod recorded;
 mod versions;
 

@@ -1,0 +1,62 @@
+//! Calls with much metadata.
+
+use super::*;
+use futures_util::FutureExt as _;
+use http::{HeaderValue, Request};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use tonic::Status;
+use tower::ServiceExt as _;
+
+fn with_metadata(method: &str, keys: usize, value: &HeaderValue) -> Request<Body> {
+    let mut request = request(method, "a", text("x"));
+    for _ in 0..keys {
+        request.headers_mut().append("x-more", value.clone());
+    }
+    request
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_metadata_is_bounded_and_leaves_room_for_ordinary_calls() {
+    let cluster = cluster().await;
+    let value = HeaderValue::try_from("x".repeat(1_000_000)).unwrap();
+    let large = |id| cluster.attempt(id, None, with_metadata("Refuse", 1, &value));
+    // The repository's task does not run meanwhile, as on a disk that hangs, and the clients give up.
+    let ended: Vec<_> = (0..70).filter_map(|id| large(id).now_or_never()).collect();
+    assert!(matches!(ended[..], [Err(Error::Refused(Refusal::Busy)), _, _]), "{ended:?}");
+    let read = cluster.engine(0).read("a", cluster.route("a"), with_metadata("Get", 1, &value)).await;
+    assert!(matches!(read, Err(Error::Refused(Refusal::Busy))));
+
+    assert_eq!(cluster.append("a", "second").await, "2");
+    large(70).await.unwrap();
+}
+
+#[tokio::test]
+async fn metadata_reaches_the_service_only_within_the_limits_of_its_library() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let service =
+        quorate_sidecar::connect(format!("tcp://{}", listener.local_addr().unwrap()).parse().unwrap()).unwrap();
+    let writes = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&writes);
+    let respond = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+        counted.fetch_add(usize::from(request.uri().path() == "/t.List/Push"), Relaxed);
+        // An error resets the stream.
+        let is_accepted = request.headers().len() <= 128;
+        std::future::ready(is_accepted.then(|| Status::ok("").into_http::<Body>()).ok_or("too many keys"))
+    });
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            tokio::spawn(server.max_header_list_size(32 << 10).serve_connection(TokioIo::new(socket), respond.clone()));
+        }
+    });
+
+    for (keys, length, is_accepted) in
+        [(110, 1, true), (130, 1, false), (1, 20_000, true), (1, 40_000, false), (1, 300_000, false), (1, 1, true)]
+    {
+        let call = with_metadata("Push", keys, &"x".repeat(length).try_into().unwrap());
+        let status = Status::from_header_map(service.clone().oneshot(call).await.unwrap().headers()).unwrap();
+        assert_eq!(status.message().contains("the service refuses metadata"), !is_accepted, "{keys} of {length}");
+        assert_eq!(writes.swap(0, Relaxed), usize::from(is_accepted));
+    }
+}
