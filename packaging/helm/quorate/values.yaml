@@ -2,6 +2,8 @@
 image: ""
 imagePullSecrets: []
 clusterDomain: cluster.local
+# How long a new container stays unready, which paces updates. Cluster DNS may cache a pod's former address for 30 s.
+settleSeconds: 30
 
 # A Secret with PostgreSQL's `url`. Its other keys, such as a CA, are files in /etc/quorate/database.
 databaseSecret: quorate-database
@@ -52,8 +54,23 @@ nodes:
   stopWaitSeconds: 120
   # How long preStop's drain lasts. Raise it if `quorate drain` takes longer.
   drainSeconds: 30
+  # A node is restarted if its sidecar or service responds to no call for so long. Raise it if a write can block the service for longer.
+  livenessSeconds: 120
   resources:
     requests: {cpu: 500m, memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+
+backups:
+  # An existing PersistentVolumeClaim. Without one there are no backups.
+  claim: ""
+  schedule: "17 3 * * *"
+  # The number of backups that are kept.
+  keep: 7
+  # A job fails after this time, retries included.
+  deadlineSeconds: 72000
+  resources:
+    requests: {cpu: 200m, memory: 128Mi}
   nodeSelector: {}
   tolerations: []
 

@@ -19,11 +19,12 @@ from pathlib import Path
 import grpc
 import yaml
 
-from kubelet import ADDRESSES, NETWORK, PORTS, TIMEOUT, Pod, run, wait
+from kubelet import ADDRESSES, NETWORK, PORTS, TIMEOUT, Job, Pod, run, wait
 
 HELM = Path(__file__).resolve().parents[1]
 SOURCE = HELM.parents[1]
 TENANTS = ["a", "b", "c"]
+SETTLE = 2
 BEGAN = time.monotonic()
 # Long timeouts for a loaded machine, and a short time until /readyz reports a database outage.
 SETTINGS = {
@@ -44,7 +45,8 @@ def say(text):
 
 def template(*values, check=True):
     env = json.dumps([{"name": f"QUORATE_{key}", "value": value} for key, value in SETTINGS.items()])
-    flags = [f"--set-json=supervisors.env={env}", *(f"--set={value}" for value in ("nodes.drainSeconds=5", *values))]
+    values = ("nodes.drainSeconds=5", f"settleSeconds={SETTLE}", *values)
+    flags = [f"--set-json=supervisors.env={env}", *(f"--set={value}" for value in values)]
     return run("helm", "template", "notes", "quorate", "-n", "shop", "-f", "notes.yaml", *flags, cwd=HELM, check=check)
 
 
@@ -162,6 +164,8 @@ def bad_values():
         "nodes.replcas=4",
         "nodes.address=tcp://0.0.0.0:1",
         "router.plaintext=false",
+        "backups.keep=0",
+        "backups.schedule=daily",
     ]:
         result = template(value, check=False)
         assert result.returncode and re.split("[.=]", value)[1] in result.stdout, f"{value}: {result.stdout}"
@@ -203,10 +207,11 @@ def rolling_update(cluster):
         supervisor.terminate()
         cluster.supervisors[i] = supervisor = Pod(cluster, objects, "notes-supervisor", i)
         supervisor.create()
+        supervisor.until_ready()
+        assert time.monotonic() >= supervisor.started + SETTLE, f"{supervisor.name} is ready at once"
         node.until_ready()
         assert missed <= set(stored(node, "a")), f"{node.name} is ready before it has caught up"
         assert not cluster.is_drained(node), f"{node.name} is still drained"
-        supervisor.until_ready()
         say(f"{node.name} and {supervisor.name} are replaced")
 
 
@@ -265,12 +270,24 @@ def compare(cluster):
     say(f"none of {len(cluster.acknowledged)} writes failed, and each is once on three nodes")
 
 
+def backups(cluster):
+    assert ("CronJob", "notes-backup") not in cluster.nodes[0].objects, "it has no volume"
+    job = Job(cluster, render("backups.claim=vault", "backups.keep=1"), "notes-backup")
+    for _ in range(2):
+        job.create()
+        assert job.process.wait(TIMEOUT) == 0
+    [kept] = [entry for entry in (job.root / "backups").iterdir() if entry.is_dir()]
+    cluster.quorate(f"repo restore --all --from {kept} --dry-run")
+    say("the CronJob keeps the last backup, which passes the checks of a restore")
+
+
 def database_outage(cluster):
     cluster.database.send_signal(signal.SIGQUIT)
     for pod in cluster.supervisors:
         wait("/readyz reports the outage", lambda pod=pod: not pod.get("/readyz", "probes"))
         assert pod.probe("readiness") and pod.probe("liveness"), f"{pod.name} is taken away"
     wait("nodes cannot be evicted", lambda: not cluster.nodes[0].probe("readiness"))
+    assert all(pod.probe("liveness") for pod in cluster.nodes), "a node would be restarted"
     say("without the database, routers stay ready and nodes do not")
 
 
@@ -312,6 +329,7 @@ def main():
             readiness_sees_a_drain_at_once(cluster)
             crash(cluster)
             compare(cluster)
+            backups(cluster)
             database_outage(cluster)
             cluster.stop()
             systemd_unit(cluster)

@@ -45,7 +45,10 @@ class Pod:
         assert objects["PodDisruptionBudget", owner]["spec"]["selector"] == {"matchLabels": labels}
         for claim in stateful.get("volumeClaimTemplates", []):
             (self.root / claim["metadata"]["name"]).mkdir(parents=True)
-        self.env = dict(cluster.env)
+        self.set_environment()
+
+    def set_environment(self):
+        self.env = dict(self.cluster.env)
         for variable in self.container["env"]:
             match variable:
                 case {"value": value}:
@@ -54,7 +57,7 @@ class Pod:
                     value = self.name
                 case _:
                     source = variable["valueFrom"]["secretKeyRef"]
-                    value = cluster.secrets[source["name"]][source["key"]]
+                    value = self.cluster.secrets[source["name"]][source["key"]]
             self.env[variable["name"]] = value
 
     def local(self, text, container=None):
@@ -73,8 +76,9 @@ class Pod:
     def create(self):
         for volume in self.spec["volumes"]:
             directory, files = self.root / volume["name"], {}
-            shutil.rmtree(directory, ignore_errors=True)
-            directory.mkdir(parents=True)
+            if "persistentVolumeClaim" not in volume:
+                shutil.rmtree(directory, ignore_errors=True)
+            directory.mkdir(parents=True, exist_ok=True)
             if "secret" in volume:
                 files = self.cluster.secrets[volume["secret"]["secretName"]]
             elif "configMap" in volume:
@@ -87,6 +91,7 @@ class Pod:
         self.start()
 
     def start(self):
+        self.started = time.monotonic()
         self.process = self.cluster.spawn(self.name, self.command(self.container), env=self.env)
 
     def get(self, path, port):
@@ -103,6 +108,8 @@ class Pod:
     def probe(self, kind):
         assert self.process.poll() is None, f"{self.name} has exited"
         probe = self.container.get(f"{kind}Probe")
+        if probe and time.monotonic() < self.started + probe.get("initialDelaySeconds", 0):
+            return kind == "liveness"
         if probe and "exec" in probe:
             result = run(*map(self.local, probe["exec"]["command"]), env=self.env, check=False)
             (self.cluster.root / f"{self.name}-{kind}.log").write_text(result.stdout)
@@ -121,3 +128,12 @@ class Pod:
     def terminate(self):
         self.process.terminate()
         assert self.process.wait(self.spec["terminationGracePeriodSeconds"]) == 0, f"{self.name} has failed to stop"
+
+
+class Job(Pod):
+    def __init__(self, cluster, objects, name):
+        self.cluster, self.objects, self.name, self.root = cluster, objects, name, cluster.root / name
+        self.domain = cluster.supervisors[0].domain
+        self.spec = objects["CronJob", name]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+        [self.container] = self.spec["containers"]
+        self.set_environment()

@@ -6,7 +6,7 @@ tls=/etc/quorate/tls
 run=/run/quorate
 
 quorate() {
-    SSL_CERT_FILE=$tls/ca.crt /opt/quorate/quorate --certificate $tls/tls.crt --key $tls/tls.key --timeout 10 "$@"
+    /opt/quorate/quorate --ca $tls/ca.crt --certificate $tls/tls.crt --key $tls/tls.key --timeout 10 "$@"
 }
 contains() {
     case $1 in *"$2"*) ;; *) return 1 ;; esac
@@ -28,16 +28,8 @@ start)
     # The directory outlives a crashed container.
     rm -f $run/caught-up $run/service.sock
     date +%s >$run/started
-    export IMAGE_SSL_CERT_FILE="${SSL_CERT_FILE-}" SSL_CERT_FILE=$tls/ca.crt
-    exec /opt/quorate/quorate sidecar --certificate $tls/tls.crt --key $tls/tls.key \
+    exec /opt/quorate/quorate sidecar --ca $tls/ca.crt --certificate $tls/tls.crt --key $tls/tls.key \
         --tls-certificate $tls/tls.crt --tls-key $tls/tls.key --tls-ca $tls/ca.crt "$@"
-    ;;
-service)
-    # The sidecar starts the service through this step, so that the service keeps the CAs of its image.
-    shift
-    SSL_CERT_FILE=$IMAGE_SSL_CERT_FILE
-    [ -n "$SSL_CERT_FILE" ] || unset SSL_CERT_FILE
-    exec "$@"
     ;;
 ready)
     quorate node "$POD_NAME" >/dev/null || fail "is not known to be healthy"

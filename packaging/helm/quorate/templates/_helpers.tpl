@@ -7,11 +7,15 @@ app.kubernetes.io/part-of: quorate, app.kubernetes.io/instance: {{ quote .Releas
 {{ .Release.Name }}-pods.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{- define "quorate.servers" -}}
+{{ range until 3 }}{{ if . }},{{ end }}https://{{ $.Release.Name }}-supervisor-{{ . }}.{{ include "quorate.domain" $ }}:8470{{ end }}
+{{- end }}
+
 {{- define "quorate.restricted" -}}
 {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 {{- end }}
 
-{{/* What the pods of supervisors and nodes share. */}}
+{{/* What all pods share. */}}
 {{- define "quorate.pod" -}}
 automountServiceAccountToken: false
 # Variables such as QUORATE_ROUTER_PORT would look like settings.

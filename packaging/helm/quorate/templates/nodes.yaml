@@ -12,8 +12,6 @@ spec:
   serviceName: {{ .Release.Name }}-pods
   # OrderedReady would deadlock after a full outage: the first node may need the others to catch up.
   podManagementPolicy: Parallel
-  # Cluster DNS may cache a pod's former address for 30 s.
-  minReadySeconds: 30
   selector:
     matchLabels: {{ $labels }}
   template:
@@ -41,27 +39,38 @@ spec:
           args:
             - --name=$(POD_NAME)
             - --listen=0.0.0.0:2305
+            - --probes=0.0.0.0:8471
             - --data=/data/quorate
             - {{ print "--service=" $nodes.address | quote }}
             - --join
             - --advertise=tls://$(POD_NAME).{{ $domain }}:2305
-            {{- range concat ($nodes.sidecarArgs | default list) (list "--" "sh" $script "service") $nodes.command }}
+            {{- range concat ($nodes.sidecarArgs | default list) (list "--") $nodes.command }}
             - {{ toJson . }}
             {{- end }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: QUORATE_SERVER
-              value: {{ range until 3 }}{{ if . }},{{ end }}https://{{ $.Release.Name }}-supervisor-{{ . }}.{{ $domain }}:8470{{ end }}
+              value: {{ include "quorate.servers" . }}
             {{- range $nodes.env }}
             - {{ toJson . }}
             {{- end }}
           ports:
             - {name: sidecar, containerPort: 2305}
+            - {name: probes, containerPort: 8471}
+          # Fails only while the sidecar or the service hangs, so no outage of others restarts a node.
+          livenessProbe:
+            httpGet: {path: /livez, port: probes}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: {{ div (add $nodes.livenessSeconds 9) 10 }}
+            # A node that hangs has nothing to hand over.
+            terminationGracePeriodSeconds: 30
           # Readiness paces updates and evictions, and routes nothing.
-          # There is no liveness probe: the sidecar exits if its service ends or a write hangs.
           readinessProbe:
             exec: {command: [sh, {{ $script }}, ready, "{{ int $nodes.drainSeconds }}"]}
+            # Not minReadySeconds, which a parallel StatefulSet ignores before Kubernetes 1.34.
+            initialDelaySeconds: {{ int .Values.settleSeconds }}
             periodSeconds: 5
             timeoutSeconds: 60
             failureThreshold: 2

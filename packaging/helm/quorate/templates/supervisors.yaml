@@ -8,8 +8,6 @@ spec:
   replicas: {{ int .Values.supervisors.replicas }}
   serviceName: {{ .Release.Name }}-pods
   podManagementPolicy: Parallel
-  # Cluster DNS may cache a pod's former address for 30 s.
-  minReadySeconds: 30
   selector:
     matchLabels: {{ $labels }}
   template:
@@ -47,6 +45,8 @@ spec:
             failureThreshold: 1800
           readinessProbe:
             httpGet: {path: /livez, port: probes}
+            # Not minReadySeconds, which a parallel StatefulSet ignores before Kubernetes 1.34.
+            initialDelaySeconds: {{ int .Values.settleSeconds }}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 2
