@@ -70,6 +70,12 @@ const KEYS: &[RouterKey] = &[
          sidecars, and is removed again with the node libraries.",
     ),
     RouterKey::new(
+        "create_unsafe_paths",
+        Flag(|of| &mut of.create_unsafe_paths),
+        "Whether `create` accepts paths such as `../x`, `/x` and `-rf` with sidecars. Set it only if neither the service nor a \
+         snapshot command makes a file name or an argument of the path.",
+    ),
+    RouterKey::new(
         "reads",
         Other(METHODS, |to, value| add_methods(&mut to.reads, value), |_| String::new()),
         "Methods that only read, whatever their name.",

@@ -68,6 +68,8 @@ pub use options::{FieldPath, RouterOptions};
 pub use port::RouterPort;
 #[doc(hidden)]
 pub use refusal::quoted;
+#[doc(hidden)]
+pub use sidecar::paths::check_new_path;
 pub use waiting::RouterStatus;
 
 #[doc(hidden)] // For `quorate status`.

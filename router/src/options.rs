@@ -36,6 +36,8 @@ pub struct RouterOptions {
     pub field: Option<FieldPath>,
     /// Whether the first write creates an unknown repository. With node libraries, one that the service refuses leaves none behind.
     pub create: bool,
+    /// Whether that includes paths such as `../x`, `/x` and `-rf` with sidecars.
+    pub create_unsafe_paths: bool,
     /// Methods that only read, as `/package.Service/Method` with `*` for any text.
     pub reads: Vec<String>,
     /// Methods that write.
@@ -78,6 +80,7 @@ impl Default for RouterOptions {
             path_key: PATH_KEY.to_owned(),
             field: None,
             create: false,
+            create_unsafe_paths: false,
             reads: Vec::new(),
             writes: Vec::new(),
             guess_reads: true,

@@ -12,10 +12,13 @@ use crate::{
     refusal, sidecar,
 };
 use futures_util::future::BoxFuture;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use quorate::rules::health::error_tracker::Traffic;
 use std::sync::Arc;
 use tonic::{Status, body::Body};
+
+/// Has a sidecar ask its service whether it accepts the path of a new repository.
+const CREATED_KEY: &str = "quorate-created";
 
 /// A write in progress.
 pub(super) struct Write {
@@ -100,6 +103,11 @@ impl Write {
         let creates = calls.options.create && !self.call.effect.was_applied;
         if let Some(route) = sidecar_routes.find(&self.call, creates).await? {
             self.protocol = Protocol::Sidecar;
+            if self.creator.as_ref().is_some_and(Creator::is_tentative) {
+                // It may have been created before any node was known to be a sidecar.
+                sidecar_routes.check_path(&self.call)?;
+                self.call.head.headers.insert(CREATED_KEY, HeaderValue::from_static("1"));
+            }
             return self.sidecar.try_once(sidecar_routes, &mut self.call, &route, Traffic::Write).await;
         }
 

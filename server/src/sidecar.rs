@@ -1,5 +1,7 @@
 //! `quorate sidecar`: a [`Sidecar`] as a process of its own, with its port, its signals and the process of its service.
 
+mod init;
+mod liveness;
 mod service;
 
 use crate::{
@@ -20,7 +22,7 @@ use service::Service;
 use std::{convert::Infallible, ffi::OsString, fmt::Display, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     net::TcpListener,
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
     time::sleep,
 };
 
@@ -35,6 +37,7 @@ const JOIN_RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::f
 pub(crate) struct Plan {
     pub(crate) settings: Settings,
     pub(crate) listen: SocketAddr,
+    pub(crate) probes: Option<SocketAddr>,
     pub(crate) service: NodeAddress,
     /// `None`: the service has the methods.
     pub(crate) snapshots: Option<CommandLines>,
@@ -53,6 +56,9 @@ fn failed(why: impl Display) -> Trouble {
 
 /// Runs until a signal, or until the service ends.
 pub(crate) fn run(plan: Plan) -> Result<Exit, Trouble> {
+    if rustix::process::getpid().is_init() {
+        std::process::exit(init::run().map_err(failed)?);
+    }
     let log = log::start(if plan.json_log { LogFormat::Json } else { LogFormat::Text }, "quorate-sidecar");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(failed)?;
     runtime.spawn(log.report_dropped());
@@ -67,10 +73,14 @@ pub(crate) fn run(plan: Plan) -> Result<Exit, Trouble> {
 }
 
 async fn serve(
-    Plan { settings, listen, service, snapshots, position, command, join, .. }: Plan,
+    Plan { settings, listen, probes, service, snapshots, position, command, join, .. }: Plan,
 ) -> Result<(), Trouble> {
     let (mut terminated, mut interrupted) =
         (signal(SignalKind::terminate()).map_err(failed)?, signal(SignalKind::interrupt()).map_err(failed)?);
+    tokio::spawn(log_hangups(signal(SignalKind::hangup()).map_err(failed)?));
+    if let Some(probes) = probes {
+        liveness::start(probes, service.clone()).await?;
+    }
     let identity = settings.dial.tls_identity.as_ref();
     let tls_files = identity.map(|own| TlsFiles {
         certificate: ("--tls-certificate", Some(own.certificate.clone())),
@@ -109,6 +119,13 @@ async fn serve(
     _ = notify(&[NotifyState::Stopping]);
     sidecar.stop().await;
     OptionFuture::from(service.as_mut().map(Service::stop)).await.transpose().map(drop)
+}
+
+/// The service does not get the signal: most would exit.
+async fn log_hangups(mut hangups: Signal) {
+    while hangups.recv().await.is_some() {
+        tracing::info!("SIGHUP: credential files that have changed are reloaded within a second");
+    }
 }
 
 /// Tries until a supervisor has accepted or refused it. The sidecar runs either way: an expired token must not stop a node that has joined.

@@ -17,7 +17,9 @@ use crate::{
         self, Service,
         digests::{Comparison, Digests},
         handlers::Handlers,
+        new_paths::NewPaths,
         positions::{self, Positions},
+        quarantine::Quarantine,
         sampling::Sampler,
     },
     snapshot::{Snapshots, TRANSFERS_MAX, outvoted},
@@ -102,6 +104,9 @@ pub enum Error {
     /// write may be the caller's own.
     #[error("its request id was used by a write with another request or other credentials")]
     RequestIdReused,
+    /// The same request of the same caller has crashed the service twice. This attempt was not executed.
+    #[error("the service has crashed twice during this request, which is therefore not executed for ten minutes")]
+    Quarantined,
     /// The log's disk has failed. A write may have been applied.
     #[error("the log cannot be written or read: {0}")]
     Log(Arc<io::Error>),
@@ -127,6 +132,8 @@ pub(crate) struct Shared {
     pub(crate) metadata: MetadataBudget,
     pub(crate) digests: Digests,
     pub(crate) handlers: Handlers,
+    pub(crate) quarantine: Quarantine,
+    pub(crate) new_paths: NewPaths,
     pub(crate) positions: Positions,
     sampler: Mutex<Sampler>,
     /// The directory for the exports of outvoted primaries.
@@ -257,6 +264,8 @@ impl Engine {
             replay_rate: Throttle::new(options.snapshot_bytes_per_second),
             options,
             opened_at: store.time()?,
+            quarantine: Quarantine::open(directory, store.time()?),
+            new_paths: NewPaths::default(),
             store,
             batches,
             service: service::boxed(service),
@@ -299,7 +308,7 @@ impl Engine {
     /// Executes a write once for its id, and returns its response when the write is confirmed.
     ///
     /// The service gets `quorate-time` (milliseconds since the Unix epoch), `quorate-seed` and `quorate-position`, which are equal on all
-    /// replicas, and no deadline.
+    /// replicas. Its deadline is [`Options::write_timeout`], and never the client's.
     pub async fn write(
         &self,
         path: &str,

@@ -8,6 +8,7 @@ use crate::{
     engine::Shared,
     findings::Kind,
     link::{self, Stream},
+    service::quarantine,
     snapshot,
     wire::{Framed, Hello, Versions, decode, encode, invalid},
 };
@@ -88,7 +89,10 @@ pub(crate) async fn accept(shared: &Arc<Shared>, stream: Box<dyn Stream>) -> io:
     let frame = timeout(HELLO_WITHIN, stream.read_bytes()).await??;
     let mut hello = decode(&frame)?;
     let (Hello::Offer { from, versions } | Hello::Messages { from, versions } | Hello::Export { from, versions, .. }) =
-        &hello;
+        &hello
+    else {
+        return Err(invalid("a stream of version 2 has no offer"));
+    };
     let peer = from.clone();
     let theirs = *versions;
 
@@ -109,6 +113,10 @@ pub(crate) async fn accept(shared: &Arc<Shared>, stream: Box<dyn Stream>) -> io:
         match hello {
             Hello::Messages { from, .. } => link::receive(shared, from, stream).await,
             Hello::Export { from, path, claim, .. } => snapshot::serve(shared, from, &path, claim, stream).await,
+            Hello::Crashes(notice) => {
+                quarantine::receive(shared, notice).await;
+                Ok(())
+            }
             Hello::Offer { .. } => Err(invalid("a stream has two offers")),
         }
     };

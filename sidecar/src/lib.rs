@@ -60,4 +60,6 @@ pub use node::{Settings, Sidecar, Simulated, connect};
 pub use options::{Options, ServiceLife};
 pub use payload::Body;
 pub use service::NotSent;
+#[doc(hidden)]
+pub use service::environment::withhold_credentials;
 pub use snapshot::{CommandLines, Commands, Data, Methods, Snapshots, proto};

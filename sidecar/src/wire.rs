@@ -12,6 +12,7 @@ use crate::{
     link::Stream,
     payload::{CHUNK, Payload, Spool},
     protocol::{Claim, Entry, Message, RequestId, SnapshotHeader, Standing, WINDOW},
+    service::quarantine::CrashNotice,
     store::payloads,
     throttle::Throttle,
 };
@@ -70,6 +71,8 @@ pub(crate) enum Hello {
         #[serde(default)]
         versions: Versions,
     },
+    /// Version 2. The peer closes the stream when it has taken note.
+    Crashes(CrashNotice),
     /// The response is a snapshot.
     Export {
         from: Storage,

@@ -7,8 +7,10 @@ use crate::{
     mailbox::random,
     payload::{Body, Incomplete, Payload},
     protocol::{Refusal, RequestId, Retry, Route},
+    service::quarantine::WriteKey,
 };
 use http::{Request, Response};
+use quorate::rules::sidecar::Condition;
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
@@ -48,7 +50,18 @@ pub(crate) async fn write(
     let account = Account::of(caller, path, method);
     let _turn = timeout(THROTTLED_MAX, shared.debts.admit(account)).await.map_err(|_| Error::Refused(Refusal::Busy))?;
     let retry = retry.map(|retry| Retry { age: retry.age.saturating_add(arrived.elapsed()), ..retry });
-    let stored = shared.logged(path, route, id, retry, request).await?;
+
+    // A retry after too many crashes is not executed, but gets its response if the request table has one.
+    let is_quarantined = shared.quarantine.contains(WriteKey::of(path, &request), shared.now());
+    let retry = if is_quarantined { Some(Retry { age: Duration::ZERO, crashes: u8::MAX }) } else { retry };
+    let stored = match shared.logged(path, route, id, retry, request).await {
+        Err(Error::Refused(Refusal::OutcomeUnknown)) if is_quarantined => {
+            let why = format!("a request of {method} is quarantined, because it has crashed the service twice");
+            shared.findings.set(path, &shared.name, Condition::Failing(why));
+            return Err(Error::Quarantined);
+        }
+        logged => logged?,
+    };
 
     // Rows that have passed through version 1 have no fingerprint.
     if stored.fingerprint.is_some_and(|first| first != fingerprint) {

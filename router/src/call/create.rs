@@ -73,6 +73,11 @@ impl Creator {
         self.creations.all().get_mut(&self.target).map(change)
     }
 
+    /// Whether this router has created the repository, and would still discard it.
+    pub(crate) fn is_tentative(&self) -> bool {
+        self.change(|writes| writes.created.is_some() && !writes.may_have_effect).unwrap_or(false)
+    }
+
     pub(crate) fn keep(&self) {
         self.change(|writes| writes.may_have_effect = true);
     }

@@ -1,6 +1,7 @@
 //! One attempt of a call at a sidecar, which replicates and confirms it by itself. It keeps the responses of writes by their request ids,
 //! so every write is retried.
 
+pub(crate) mod paths;
 pub(crate) mod routes;
 
 use crate::{

@@ -1,9 +1,12 @@
 //! Where a call to sidecars goes. They check a route themselves, so an outdated one does no harm: the router keeps the last one of each
 //! repository, and uses it for as long as the database is down.
 
+use super::paths::check_new_path;
 use crate::{
     call::{Call, Failed, context::Calls},
+    decision::Failure,
     metadata::{READ_KEY, encoded},
+    refusal,
 };
 use futures_util::FutureExt as _;
 use http::HeaderValue;
@@ -106,6 +109,14 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
+    /// Whether a write may create its repository.
+    pub(crate) fn check_path(&self, call: &Call) -> Result<(), Failed> {
+        if self.calls.options.create_unsafe_paths {
+            return Ok(());
+        }
+        check_new_path(&call.path).map_err(|why| Failed::new(Failure::Final, refusal::invalid(why)))
+    }
+
     /// `None`: the repository's primary is no sidecar.
     pub(crate) async fn find(
         self: &Arc<Self>,
@@ -122,7 +133,8 @@ impl Routes {
         if last.is_some() && self.calls.supervisor.database_error().is_some() {
             return Ok(last);
         }
-        let mut current = Box::pin(Arc::clone(self).current_route(call.target.clone(), creates));
+        let may_create = creates && self.check_path(call).is_ok();
+        let mut current = Box::pin(Arc::clone(self).current_route(call.target.clone(), may_create));
         let found = match ((&mut current).now_or_never(), &last) {
             (Some(found), _) => found,
             (None, None) => current.await,
@@ -132,6 +144,9 @@ impl Routes {
                 Ok(Err(_)) | Err(_) => return Ok(last),
             },
         };
+        if creates && matches!(found, Err(Error::RepositoryNotFound)) {
+            self.check_path(call)?;
+        }
         match found {
             Ok(found) => Ok(found),
             Err(error) if is_outage(&error) && last.is_some() => Ok(last),

@@ -38,6 +38,9 @@ pub(super) struct Sidecar {
     /// Where the service listens: unix:///PATH or tcp://HOST:PORT. Nothing else may reach it
     #[arg(long, value_name = "ADDRESS")]
     service: NodeAddress,
+    /// Serve /livez here, by HTTP without authentication. It fails while the sidecar or its service hangs
+    #[arg(long, value_name = "IP:PORT")]
+    probes: Option<SocketAddr>,
     /// Write log lines as JSON
     #[arg(long)]
     json_log: bool,
@@ -78,7 +81,7 @@ pub(super) struct Sidecar {
     /// The largest request of a write, and its largest response
     #[arg(long, value_name = "MIB", default_value = "1024", value_parser = mebibytes, help_heading = "Tuning")]
     write_size: NonZeroU64,
-    /// If a write takes longer, the node is down. A service that the sidecar has started is killed
+    /// The deadline of each write at the service. If one takes longer, the node is down, and a service that the sidecar has started is killed
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = time, help_heading = "Tuning")]
     write_timeout: Duration,
     /// The longest pause within the request stream of a write
@@ -254,6 +257,7 @@ impl Sidecar {
         let position = words(self.snapshots.position.clone());
         let Self { listen, service, snapshots, command, json_log, .. } = self;
         sidecar::run(Plan {
+            probes: self.probes,
             settings,
             listen,
             service,

@@ -153,6 +153,10 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
         }
         Err(error) => return Err(error.into()),
     }
+    if is_new && supervisor.has_sidecars(&of) {
+        quorate_router::check_new_path(&path)
+            .map_err(|why| Refusal::invalid(format!("{why}. If it exists already, name its node with --replica")))?;
+    }
     let data = if is_new && supervisor.has_sidecars(&of) {
         " It continues with the latest data that sidecars have logged at this path, or else counts as empty: name a node with other data \
          with --replica."

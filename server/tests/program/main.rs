@@ -10,6 +10,7 @@ mod exit_codes;
 mod faults;
 mod hooks;
 mod import;
+mod parent;
 mod placement;
 mod process;
 use quorate_test_postgres::server;

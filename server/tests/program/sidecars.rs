@@ -346,7 +346,10 @@ fn a_repository_whose_primary_cannot_hand_over_is_reported_as_unavailable() {
 fn a_sidecar_does_not_start_beside_a_service_that_has_outlived_the_last_one() {
     let folder = tempfile::tempdir().unwrap();
     let (data, runs) = (format!("--data={}", folder.path().display()), folder.path().join("runs"));
-    let wrapper = format!("exec 3<&0; touch {0}; while test -e {0}; do sleep 0.1; done <&3 >&- 2>&- &", runs.display());
+    // A daemon leaves the process group, and has another standard input.
+    let daemon = format!("touch {0}; while test -e {0}; do sleep 0.1; done", runs.display());
+    let wrapper =
+        format!("exec 3<&0; setsid sh -c '{daemon}' >&- 2>&- & until test -e {}; do sleep 0.1; done", runs.display());
     let start = || {
         run(&["sidecar", "--name=g1", "--listen=127.0.0.1:0", &data, "--service=unix:/s", "--", "sh", "-c", &wrapper])
     };

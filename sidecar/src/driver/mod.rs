@@ -312,7 +312,17 @@ impl Driver {
                     self.log.set_intent(false).await?;
                 }
                 let last_write = self.log.head.last_write;
-                let job = Job { shared, path, request, execution, last_write, has_former_peer: self.has_former_peer() };
+                let route = self.route.as_ref().filter(|_| execution.expected.is_none());
+                let hosts = route.map(|route| route.hosts.clone()).unwrap_or_default();
+                let job = Job {
+                    shared,
+                    path,
+                    request,
+                    execution,
+                    last_write,
+                    has_former_peer: self.has_former_peer(),
+                    hosts,
+                };
                 self.work.spawn(job.run());
             }
             Effect::Read(call) | Effect::Release(call) => self.tell(call, Notice::Proceed),

@@ -4,6 +4,7 @@ use super::Node;
 use crate::{
     Body, Error,
     protocol::{Claim, Refusal, RequestId, Retry, Route},
+    service::new_paths,
 };
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};
@@ -28,6 +29,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 const PATH_KEY: &str = "quorate-path";
 const REQUEST_ID_KEY: &str = "quorate-request-id";
+/// The router has just created the repository, and discards it if the write has no effect.
+const CREATED_KEY: &str = "quorate-created";
 /// The keys `quorate-*` that reach the service, beside those of the engine.
 const OF_SERVICES: [&str; 3] = [PATH_KEY, REPOSITORY_KEY, REQUEST_ID_KEY];
 
@@ -68,7 +71,9 @@ impl Ended {
                 Outcome::Unknown,
                 "the service has crashed during it twice, or no node has kept the request ids since its first attempt",
             ),
-            Error::RequestIdReused => Self::new(Outcome::Unknown, Code::FailedPrecondition, error.to_string()),
+            Error::RequestIdReused | Error::Quarantined => {
+                Self::new(Outcome::Unknown, Code::FailedPrecondition, error.to_string())
+            }
             Error::TooLarge(_) => Self::new(Outcome::Invalid, Code::ResourceExhausted, error.to_string()),
             Error::DiskFull(_) => Self::new(Outcome::Refused, Code::ResourceExhausted, error.to_string()),
             Error::Incomplete(_) => Self::invalid(error.to_string()),
@@ -156,8 +161,13 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
         let id = RequestId(xxh3_128(&[method.as_bytes(), b" ", id.as_bytes()].concat()));
         let crashes = text(headers, CRASHES_KEY).and_then(|crashes| crashes.parse().ok()).unwrap_or(0);
         let age = text(headers, AGE_KEY).map(|age| Duration::from_millis(age.parse().unwrap_or(u64::MAX)));
+        let is_created = headers.contains_key(CREATED_KEY);
         let _running = node.writes.lock().unwrap_or_else(PoisonError::into_inner).subscribe();
         for_service(&mut head.headers);
+        if is_created && let Err(why) = new_paths::check(&node.engine.shared, &path).await {
+            let why = format!("the path {path:?} is not allowed for a new repository: {why}");
+            return Err(Ended::new(Outcome::Invalid, Code::InvalidArgument, why));
+        }
         let request = Request::from_parts(head, without_pauses(body, node.upload_timeout));
         node.engine.write(&path, route, id, age.map(|age| Retry { age, crashes }), request).await
     };

@@ -9,7 +9,11 @@ use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
 };
-use tonic::{Code, Status, body::Body};
+use tonic::{
+    Code, Status,
+    body::Body,
+    codec::CompressionEncoding::{Deflate, Gzip},
+};
 use tonic_health::{
     ServingStatus,
     pb::{HealthCheckRequest, health_check_response, health_client::HealthClient, health_server::HealthServer},
@@ -86,7 +90,9 @@ pub(super) async fn publish(node: Arc<Node>) {
 }
 
 pub(super) async fn watch_service(node: Arc<Node>, service: Channel, snapshots: Arc<dyn Snapshots>) {
-    let (health, mut client, mut has_snapshots) = (&node.health, HealthClient::new(service), false);
+    let health = &node.health;
+    let mut client = HealthClient::new(service).accept_compressed(Gzip).accept_compressed(Deflate);
+    let mut has_snapshots = false;
     loop {
         let checked = async {
             match client.check(HealthCheckRequest::default()).await {

@@ -1,6 +1,9 @@
 //! Connections to a service in another process.
 
-use crate::{Body, NotSent, service::handlers::Line};
+use crate::{
+    Body, NotSent,
+    service::{handlers::Line, rewind::Rewindable},
+};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use quorate::transport::{
@@ -11,13 +14,16 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
-use tonic::body::Body as GrpcBody;
+use tokio::time::Instant;
+use tonic::{Status, body::Body as GrpcBody};
 use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
 
 /// Maximum pause before the next attempt to connect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of connections. Further calls wait for a stream.
 const CONNECTIONS_MAX: usize = 256;
+/// How often a call is sent again that the service has not received.
+const RESENDS_MAX: u32 = 3;
 
 /// A service limits the streams of each connection, and open watches must not keep writes waiting. So there are as many as are needed.
 struct Pool {
@@ -43,10 +49,7 @@ impl Pool {
 
     async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (connection, slot) = self.with_room().map_err(|error| NotSent(error.into()))?;
-        if let Some(line) = request.extensions().get::<Line>() {
-            line.set(&connection);
-        }
-        match connection.oneshot(request.map(GrpcBody::new)).await {
+        match send(connection, request).await {
             Ok(response) => Ok(response.map(|body| {
                 Body::new(body.map_err(move |status| {
                     let _taken = &slot;
@@ -58,6 +61,33 @@ impl Pool {
             }
             Err(status) => Err(status.into()),
         }
+    }
+}
+
+/// A server that retires a connection with GOAWAY, as at its maximum age, refuses the calls that are on their way. They take the next one.
+async fn send(connection: Connection, request: Request<Body>) -> Result<Response<GrpcBody>, Status> {
+    let (head, body) = request.into_parts();
+    let (rewindable, mut body) = Rewindable::new(body);
+    let mut resends = 0;
+    loop {
+        if let Some(line) = head.extensions.get::<Line>() {
+            line.set(&connection);
+        }
+        let began = Instant::now();
+        let closings = connection.closings();
+        let refusal = match connection.clone().oneshot(Request::from_parts(head.clone(), GrpcBody::new(body))).await {
+            Err(status) if resends < RESENDS_MAX && never_arrived(&status) => status,
+            ended => return ended,
+        };
+
+        if connection.closings() != closings {
+            connection.end_pause();
+        } else if began.elapsed() >= RECONNECT_PAUSE {
+            // An attempt to connect has timed out. Quicker failures may come from a GOAWAY that was counted just before.
+            return Err(refusal);
+        }
+        body = rewindable.rewind().ok_or(refusal)?;
+        resends += 1;
     }
 }
 

@@ -4,7 +4,9 @@ use super::{
     NotSent, VERIFY,
     digests::{self, Comparison},
     handlers::{self, Line, Probe},
-    positions, ready, to_its_end,
+    positions,
+    quarantine::{self, WriteKey},
+    ready, to_its_end,
 };
 use crate::{
     callers::{self, SNAPSHOT_COST},
@@ -16,8 +18,11 @@ use crate::{
     snapshot::backup,
 };
 use http::{HeaderValue, Request};
-use quorate::{rules::sidecar::Condition, transport::grpc::span::Span};
-use std::{sync::Arc, time::Duration};
+use quorate::{
+    rules::{ids::Storage, sidecar::Condition},
+    transport::grpc::{set_grpc_timeout, span::Span},
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use tower::Service as _;
@@ -35,6 +40,14 @@ const AMBIGUOUS: [Code; 7] = [
 /// How long the repository waits for a handler whose call was cancelled on a connection that lives on.
 const CANCELLED_HANDLER_WAIT: Duration = Duration::from_secs(1);
 
+/// A library's timer may be coarse, and end a call so much before its deadline.
+const TIMER_SLACK: Duration = Duration::from_millis(20);
+
+/// The call has ended at its deadline, and its handler perhaps not.
+#[derive(Debug, thiserror::Error)]
+#[error("the write has exceeded its deadline")]
+struct Expired;
+
 /// One [`Effect::Execute`](crate::protocol::Effect::Execute).
 pub(crate) struct Job {
     pub(crate) shared: Arc<Shared>,
@@ -45,6 +58,8 @@ pub(crate) struct Job {
     pub(crate) last_write: Option<Position>,
     /// Whether a replica runs version 1, which cannot replay the entry for an ambiguous status.
     pub(crate) has_former_peer: bool,
+    /// On a primary: the nodes that hear of it if the write crashes the service.
+    pub(crate) hosts: BTreeSet<Storage>,
 }
 
 impl Job {
@@ -73,18 +88,26 @@ impl Job {
     async fn write(&self) -> Event<Payload> {
         let (shared, path, method) = (&self.shared, &*self.path, &self.request.method);
         let line = Line::default();
-        let (response, digest) = match self.call(&line).await {
+        let key = WriteKey::of(path, &self.request);
+        let turn = if self.is_replay() { None } else { shared.quarantine.take_turn(key, shared.now()).await };
+        let called = self.call(&line).await;
+        // After a crash the next suspect must not run into the dying service.
+        let _turn = turn.filter(|_| called.is_err());
+
+        let (response, digest) = match called {
             Ok((response, digest)) => (Payload { fingerprint: self.request.fingerprint, ..response }, digest),
             Err(Incomplete::Broken(error)) if error.is::<NotSent>() => {
                 return Input::Executed(Executed::NotSent).into();
             }
-            Err(Incomplete::Broken(error)) if line.is_remote() => {
+            Err(Incomplete::Broken(error)) if line.is_remote() && !error.is::<Expired>() => {
                 return self.broken(&line, Status::from_error(error)).await;
             }
+            Err(why @ Incomplete::Broken(_)) => return self.crashed_as_suspect(&line, &why.to_string()).await,
             Err(why) => return self.crashed(&line, &why.to_string()),
         };
 
         let Some(code) = response.code() else { return self.crashed(&line, "the response has no `grpc-status`") };
+        quarantine::survived(shared, key, &self.hosts);
         if code == Code::Ok {
             if self.is_replay() {
                 shared.findings.clear(path, &shared.name, Kind::Failing);
@@ -120,6 +143,7 @@ impl Job {
         span.set("quorate.role", role);
         headers.insert("quorate-role", HeaderValue::from_static(role));
         positions::attach(headers, self.execution.position);
+        set_grpc_timeout(headers, shared.options.write_timeout);
         if let Some(credential) = shared.options.authorization().filter(|_| self.is_replay()) {
             headers.insert(http::header::AUTHORIZATION, credential);
         }
@@ -133,15 +157,36 @@ impl Job {
             let (head, body) = response.into_parts();
             shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await
         };
+        let responded = self.unless_expired(line, responded);
         let received = to_its_end(shared, &write.method, shared.options.write_timeout, responded).await;
         span.end(received.as_ref().ok().and_then(|(response, _)| response.code()).unwrap_or(Code::Unavailable));
         received
     }
 
+    /// At the deadline gRPC libraries end a call whatever its handler does. Such a write stays overdue, as one without a response is.
+    async fn unless_expired(
+        &self,
+        line: &Line,
+        call: impl Future<Output = Result<(Payload, u64), Incomplete>>,
+    ) -> Result<(Payload, u64), Incomplete> {
+        let began = Instant::now();
+        let ended = call.await;
+        let is_ambiguous = match &ended {
+            Ok((response, _)) => response.code().is_none_or(|code| AMBIGUOUS.contains(&code)),
+            Err(why) => matches!(why, Incomplete::Broken(error) if !error.is::<NotSent>()),
+        };
+        let is_late = began.elapsed() + TIMER_SLACK >= self.shared.options.write_timeout;
+        if is_ambiguous && is_late && self.may_outlive_call(line) {
+            handlers::outwait_expired(&self.shared).await;
+            return Err(Incomplete::Broken(Expired.into()));
+        }
+        ended
+    }
+
     /// The stream was reset, or the connection has ended.
     async fn broken(&self, line: &Line, status: Status) -> Event<Payload> {
         if self.is_cut_off(line).await {
-            return self.crashed(line, status.message());
+            return self.crashed_as_suspect(line, status.message()).await;
         }
         let status = Status::internal(format!("the service has reset the call: {}", status.message()));
         self.wait_for_cancelled_handler(line).await;
@@ -216,6 +261,15 @@ impl Job {
             let why = format!("{} fails with {:?}: {}", self.request.method, status.code(), status.message());
             self.shared.findings.set(&self.path, &self.shared.name, Condition::Failing(why));
         }
+    }
+
+    /// The service has sent no status, as it would at a shutdown, so the write may be the cause.
+    async fn crashed_as_suspect(&self, line: &Line, why: &str) -> Event<Payload> {
+        let event = self.crashed(line, why);
+        if !self.is_replay() {
+            quarantine::crashed(&self.shared, WriteKey::of(&self.path, &self.request), &self.hosts).await;
+        }
+        event
     }
 
     fn crashed(&self, line: &Line, why: &str) -> Event<Payload> {

@@ -15,7 +15,7 @@ use http::Request;
 use quorate::{rules::backoff::Backoff, transport::grpc::Connection};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::{
@@ -35,20 +35,25 @@ const RECHECK_FACTOR: u32 = 4;
 /// The extension of a request in which [`connect`](crate::connect) notes the connection. It stays empty for a service in this process,
 /// whose handlers end with their calls.
 #[derive(Clone, Default)]
-pub(crate) struct Line(Arc<OnceLock<(Connection, u64)>>);
+pub(crate) struct Line(Arc<Mutex<Option<(Connection, u64)>>>);
 
 impl Line {
+    fn lock(&self) -> MutexGuard<'_, Option<(Connection, u64)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Before each attempt.
     pub(crate) fn set(&self, connection: &Connection) {
-        _ = self.0.set((connection.clone(), connection.closings()));
+        *self.lock() = Some((connection.clone(), connection.closings()));
     }
 
     pub(super) fn is_remote(&self) -> bool {
-        self.0.get().is_some()
+        self.lock().is_some()
     }
 
     /// Whether the service has closed the connection since the call began, or has announced that.
     pub(super) fn has_closed(&self) -> bool {
-        self.0.get().is_some_and(|(connection, before)| connection.closings() != *before)
+        self.lock().as_ref().is_some_and(|(connection, before)| connection.closings() != *before)
     }
 }
 
@@ -70,6 +75,25 @@ pub(super) async fn probe(shared: &Shared) -> Probe {
         Ok(Err(error)) if error.is::<NotSent>() => Probe::Gone,
         _ => Probe::Running,
     }
+}
+
+/// Waits for a handler that was still running at its deadline: until the service stops, or for the time of another write.
+pub(super) async fn outwait_expired(shared: &Shared) {
+    let stopped = async {
+        let mut pause = PROBE_PAUSE;
+        let mut last_seen = Instant::now();
+        // A managed service is being killed, and this process ends soon after it.
+        let gone_after = if shared.options.service_life == ServiceLife::Managed { Duration::ZERO } else { GONE_AFTER };
+        loop {
+            match probe(shared).await {
+                Probe::Running => last_seen = Instant::now(),
+                Probe::Gone if last_seen.elapsed() >= gone_after => return,
+                Probe::Gone => {}
+            }
+            sleep(pause.pause()).await;
+        }
+    };
+    _ = timeout(shared.options.write_timeout, stopped).await;
 }
 
 /// The last call of a repository whose handler may still run.

@@ -4,13 +4,21 @@
 //! |---|---|
 //! | `execution` | executes an entry, and resolves an ambiguous status |
 //! | `handlers` | waits for handlers that may outlive their calls |
+//! | `quarantine` | keeps a write that crashes the service from running again |
+//! | `new_paths` | asks whether the service accepts a new repository's path |
+//! | `rewind` | keeps a request until the service has accepted its stream |
+//! | `environment` | what child processes do not inherit |
 //! | `positions` | the position that the service stores with each write |
 //! | `digests`, `sampling` | compares the data of replicas; chooses the writes after which that happens |
 
 pub(crate) mod digests;
+pub(crate) mod environment;
 pub(crate) mod execution;
 pub(crate) mod handlers;
+pub(crate) mod new_paths;
 pub(crate) mod positions;
+pub(crate) mod quarantine;
+pub(crate) mod rewind;
 pub(crate) mod sampling;
 
 use crate::{
@@ -52,7 +60,11 @@ where
 pub(crate) type Channel = BoxCloneSyncService<Request<tonic::body::Body>, Response<tonic::body::Body>, Status>;
 
 pub(crate) fn channel(service: Service) -> Channel {
-    let request = |request: Request<tonic::body::Body>| request.map(|body| Body::new(body.map_err(Into::into)));
+    let request = |mut request: Request<tonic::body::Body>| {
+        // Health checks and reflection come with a signature, with which the service could call other nodes.
+        request.headers_mut().remove("quorate-token");
+        request.map(|body| Body::new(body.map_err(Into::into)))
+    };
     let response = |response: Response<Body>| response.map(tonic::body::Body::new);
     let status = |error: BoxError| match error.is::<NotSent>() {
         true => Status::unavailable(error.to_string()),

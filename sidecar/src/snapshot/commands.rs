@@ -29,6 +29,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Far above the length of a position.
 const POSITION_MAX: u64 = 1_024;
+/// The exit code with which a command rejects a path.
+const EX_USAGE: i32 = 64;
 
 /// Each is a program with its arguments, and finds the repository in the environment variable `QUORATE_PATH`. No shell is involved.
 #[derive(Debug, Clone)]
@@ -105,6 +107,7 @@ impl Running {
         let (program, arguments) =
             words.split_first().ok_or_else(|| io::Error::other("a snapshot command is empty"))?;
         let (mut command, name) = (Command::new(program), program.to_string_lossy().into_owned());
+        crate::withhold_credentials(&mut command);
         match command.args(arguments).env("QUORATE_PATH", path).stdin(stdin).stdout(stdout).process_group(0).spawn() {
             Ok(child) => Ok(Self { child, name }),
             Err(error) => Err(io::Error::new(error.kind(), format!("{name:?} cannot be started: {error}"))),
@@ -116,7 +119,8 @@ impl Running {
         if status.success() {
             Ok(())
         } else {
-            Err(io::Error::other(format!("{:?} has ended with {status}", self.name)))
+            let kind = if status.code() == Some(EX_USAGE) { io::ErrorKind::InvalidInput } else { io::ErrorKind::Other };
+            Err(io::Error::new(kind, format!("{:?} has ended with {status}", self.name)))
         }
     }
 }

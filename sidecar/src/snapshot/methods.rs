@@ -24,7 +24,10 @@ use std::{
     task::{Context, Poll},
 };
 use tokio::sync::oneshot;
-use tonic::{Code, Status};
+use tonic::{
+    Code, Status,
+    codec::CompressionEncoding::{Deflate, Gzip},
+};
 use tower::BoxError;
 
 /// Above the 16 MiB that the `.proto` allows.
@@ -51,9 +54,12 @@ impl Methods {
     {
         let channel = service::channel(service::boxed(service));
         Self {
-            snapshots: SnapshotsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_MAX),
-            sizes: SizesClient::new(channel.clone()),
-            positions: PositionsClient::new(channel),
+            snapshots: SnapshotsClient::new(channel.clone())
+                .accept_compressed(Gzip)
+                .accept_compressed(Deflate)
+                .max_decoding_message_size(MESSAGE_MAX),
+            sizes: SizesClient::new(channel.clone()).accept_compressed(Gzip).accept_compressed(Deflate),
+            positions: PositionsClient::new(channel).accept_compressed(Gzip).accept_compressed(Deflate),
         }
     }
 }
@@ -75,7 +81,11 @@ fn failed(method: &'static str) -> impl Fn(Status) -> io::Error + Copy {
             format!("the service has no method quorate.snapshot.v1.Snapshots/{method}"),
         ),
         code => io::Error::new(
-            if code == Code::Unavailable { io::ErrorKind::NotConnected } else { io::ErrorKind::Other },
+            match code {
+                Code::Unavailable => io::ErrorKind::NotConnected,
+                Code::InvalidArgument => io::ErrorKind::InvalidInput,
+                _ => io::ErrorKind::Other,
+            },
             format!("the service's {method} has failed with {code:?}: {}", status.message()),
         ),
     }

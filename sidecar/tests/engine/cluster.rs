@@ -77,6 +77,7 @@ pub struct Habits {
     pub tells_position: bool,
     pub forgets_position: bool,
     pub ignores_imports: bool,
+    pub is_killed: bool,
     /// The export shows a write that came after its first byte.
     pub exports_late: bool,
     /// The code of each write, before it has changed the data.
@@ -164,6 +165,7 @@ impl Service {
             return Ok(response(stream::empty(), code));
         }
         match head.uri.path() {
+            _ if habits.is_killed => Err("the service was killed".into()),
             "/t.List/Crash" => Err("the connection was reset".into()),
             "/t.List/Push" => Ok(response(stream::empty(), 0)),
             "/t.List/Clock" => Ok(response(one(format!("{:p}", Arc::as_ptr(&self.0))), 0)),

@@ -9,6 +9,7 @@ mod disks;
 mod failovers;
 mod metadata;
 mod recorded;
+mod services;
 mod versions;
 
 use bytes::Bytes;
@@ -69,8 +70,17 @@ async fn replicas_get_a_write_with_the_same_metadata_time_and_seed_and_without_i
     keys.sort_unstable();
     assert_eq!(
         keys,
-        ["authorization", "quorate-path", "quorate-position", "quorate-seed", "quorate-time", "traceparent"]
+        [
+            "authorization",
+            "grpc-timeout",
+            "quorate-path",
+            "quorate-position",
+            "quorate-seed",
+            "quorate-time",
+            "traceparent"
+        ]
     );
+    assert_eq!(seen[0]["grpc-timeout"], "600000m", "`write_timeout`");
     assert!(seen.iter().all(|headers| *headers == seen[0]));
 }
 

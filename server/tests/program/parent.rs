@@ -1,0 +1,147 @@
+//! The sidecar as the parent of its service, and the paths that it lets through.
+
+use crate::{
+    process::{PROGRAM, until},
+    sidecars::{Client, Process, cluster},
+};
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    fs,
+    io::{self, Write as _},
+    net::{TcpListener, TcpStream},
+    os::unix::net::UnixListener,
+    path::Path,
+    process::{Command, Stdio},
+};
+use tonic::Code;
+
+/// Its worker ignores SIGTERM, and has the lock as its input.
+const WITH_WORKER: &str =
+    "exec 3<&0; sh -c 'trap \"\" TERM; echo $$ >worker; exec sleep 100' <&3 & echo $$ >service; exec sleep 100";
+
+fn sidecar(directory: &Path, prefix: &[&str], flags: &[&str], script: &str) -> Process {
+    let mut command = Command::new(PROGRAM);
+    command.args(["with-parent", "--"]).args(prefix);
+    command.args([PROGRAM, "sidecar", "--name=g1", "--listen=127.0.0.1:0", "--data=quorate"]).args(flags);
+    command.arg(format!("--service=unix://{}/socket", directory.display())).args(["--", "sh", "-c", script]);
+    command.envs([("QUORATE_TOKEN", "hush-1"), ("QUORATE_DATABASE__URL", "hush-2"), ("NOTES_TOKEN", "its own")]);
+    Process(command.current_dir(directory).stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+}
+
+/// Waits for the file, and removes it.
+fn take(directory: &Path, name: &str) -> String {
+    let file = directory.join(name);
+    until(name, || fs::read_to_string(&file).is_ok_and(|text| text.ends_with('\n')));
+    let text = fs::read_to_string(&file).unwrap();
+    fs::remove_file(file).unwrap();
+    text.trim().to_owned()
+}
+
+fn until_ended(process: &str) {
+    until("the worker ends", || {
+        !fs::read_to_string(format!("/proc/{process}/stat")).is_ok_and(|of| !of.contains(") Z"))
+    });
+}
+
+fn exit_code(sidecar: &mut Process) -> Option<i32> {
+    until("the sidecar exits", || sidecar.0.try_wait().unwrap().is_some());
+    sidecar.0.wait().unwrap().code()
+}
+
+#[test]
+fn workers_end_with_a_crashed_service_and_after_a_killed_sidecar() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let killed = sidecar(directory, &[], &[], WITH_WORKER);
+    let worker = take(directory, "worker");
+    take(directory, "service");
+    drop(killed);
+
+    let mut next = sidecar(directory, &[], &[], WITH_WORKER);
+    until_ended(&worker);
+    let worker = take(directory, "worker");
+    kill_process(Pid::from_raw(take(directory, "service").parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    assert_eq!(exit_code(&mut next), Some(1));
+    until_ended(&worker);
+}
+
+#[test]
+fn a_sidecar_survives_sighup_and_ends_all_workers_at_sigterm() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut sidecar = sidecar(directory.path(), &[], &[], WITH_WORKER);
+    let worker = take(directory.path(), "worker");
+    for signal in [Signal::HUP, Signal::TERM] {
+        kill_process(Pid::from_child(&sidecar.0), signal).unwrap();
+    }
+    assert_eq!(exit_code(&mut sidecar), Some(0));
+    until_ended(&worker);
+}
+
+#[test]
+fn neither_the_service_nor_a_command_inherits_quorates_tokens() {
+    let directory = tempfile::tempdir().unwrap();
+    let flags = ["--export=true", "--import=true", "--remove=true", "--sizes=sh -c 'env >c; mv c command'"];
+    let _sidecar = sidecar(directory.path(), &[], &flags, "env >s; mv s service; exec sleep 100");
+    for child in ["service", "command"] {
+        let variables = take(directory.path(), child);
+        assert!(variables.contains("NOTES_TOKEN=its own") && !variables.contains("hush-"), "{child}");
+    }
+}
+
+#[test]
+fn as_process_1_it_reaps_orphans_and_passes_sigterm_on() {
+    let unshare = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child"];
+    if !Command::new(unshare[0]).args(&unshare[1..]).arg("true").status().is_ok_and(|status| status.success()) {
+        return eprintln!("not tested: this user cannot create namespaces");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    // A zombie still takes signals.
+    let script = "orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.1; done; kill 1; exec sleep 100";
+    assert_eq!(exit_code(&mut sidecar(directory.path(), &unshare, &[], script)), Some(0));
+}
+
+#[test]
+fn liveness_fails_while_the_service_hangs_and_not_while_it_is_absent() {
+    let directory = tempfile::tempdir().unwrap();
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let silent = UnixListener::bind(directory.path().join("socket")).unwrap();
+    let _sidecar = sidecar(directory.path(), &[], &[&format!("--probes={address}")], "exec sleep 100");
+    let get = || {
+        let mut socket = TcpStream::connect(address)?;
+        socket.write_all(b"GET /livez HTTP/1.0\r\n\r\n")?;
+        io::read_to_string(socket)
+    };
+    until("it fails", || get().is_ok_and(|response| response.starts_with("HTTP/1.0 503")));
+    drop(silent);
+    until("it passes", || get().is_ok_and(|response| response.starts_with("HTTP/1.0 200")));
+}
+
+#[test]
+fn no_repository_is_created_at_an_unsafe_path_but_an_existing_one_serves() {
+    let cluster = cluster(&[]);
+    let client = Client::of(&cluster, 0);
+    for path in ["../x", "/x", "-rf", "a/../b", "a//b", "a/", ".", "%2E%2E/x"] {
+        let refused = client.put("key", &[("quorate-path", path)]).unwrap_err();
+        assert_eq!(refused.code(), Code::InvalidArgument, "{path}: {refused}");
+    }
+    client.put("key", &[("quorate-path", "@a/-b/..c.git")]).unwrap();
+
+    let (code, _, errors) = cluster.ask(&["repo", "add", "/x", "--yes", "--reason=test"]);
+    assert!(code == 2 && errors.contains("--replica"), "{errors}");
+    assert_eq!(cluster.ask(&["repo", "add", "/x", "--replica=g1", "--yes", "--reason=test"]).0, 0);
+    client.put("key", &[("quorate-path", "/x")]).unwrap();
+}
+
+#[test]
+fn a_path_that_the_export_rejects_leaves_no_repository() {
+    let export = "--export=sh -c 'test \"$QUORATE_PATH\" != odd || exit 64'";
+    let service = ["--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"];
+    let cluster =
+        crate::process::Cluster::start_with(&[&[export, "--import=true", "--remove=true"], &service[..]].concat());
+    let refused = Client::of(&cluster, 0).put("key", &[("quorate-path", "odd")]).unwrap_err();
+    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
+    until("it is discarded", || {
+        let (code, listed, _) = cluster.ask(&["repo", "list"]);
+        code == 0 && !listed.contains("odd")
+    });
+}

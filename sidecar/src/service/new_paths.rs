@@ -1,0 +1,33 @@
+//! Asks the service whether it accepts the path of a repository that a router has just created. If it rejects the export, the repository
+//! could never get a second replica or a backup. Its first write is then refused without an effect, and the router discards it.
+
+use crate::engine::Shared;
+use futures_util::TryStreamExt as _;
+use std::{future::ready, io, time::Duration};
+use tokio::{sync::Mutex, time::timeout};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A service that takes longer has not rejected the path, and may be exporting existing data.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(2);
+const STRIPES: usize = 32;
+
+/// The last accepted path of each stripe, so that concurrent first writes share one export.
+#[derive(Default)]
+pub(crate) struct NewPaths([Mutex<String>; STRIPES]);
+
+/// Fails with the service's reason.
+pub(crate) async fn check(shared: &Shared, path: &str) -> io::Result<()> {
+    let mut accepted = shared.new_paths.0[xxh3_64(path.as_bytes()) as usize % STRIPES].lock().await;
+    let key = path.to_owned();
+    let is_unknown = shared.blocking(move |store| Ok(store.load(&key)?.1.durable.fence.is_none()));
+    if *accepted == path || !is_unknown.await.unwrap_or(false) {
+        return Ok(());
+    }
+    match timeout(EXPORT_TIMEOUT, shared.snapshots.export(path).try_for_each(|_| ready(Ok(())))).await {
+        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => return Err(error),
+        // The service may be restarting.
+        Ok(Err(_)) => {}
+        Ok(Ok(())) | Err(_) => path.clone_into(&mut accepted),
+    }
+    Ok(())
+}
