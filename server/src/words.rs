@@ -128,6 +128,7 @@ pub fn change_reason(word: &str) -> String {
         "virtual_storage" => "the virtual storage's primary changed",
         "writes_failed" => "its writes failed",
         "replication_failed" => "its writes reached too few replicas",
+        "catch_up_failed" => "a replica could not catch up from it",
         "unreachable" => "it was unreachable, and the supervisors that voted it up were silent",
         "forgotten" => "the database had forgotten a later election",
         "handed_over" => "its sidecar could not vouch for its data",

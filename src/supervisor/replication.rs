@@ -1,6 +1,6 @@
 //! Starts and stops replication, and records copies that were made otherwise.
 
-use super::{Supervisor, WeakSupervisor, primaries::Handover};
+use super::{Supervisor, WeakSupervisor, primaries::Handover, sidecars::SourceFailed};
 use crate::{
     actors::{
         Change, ChildSpec, ConfiguredNodes, ElectorConfig, NewPrimary, NodeHandle, NodeList, Relay,
@@ -235,13 +235,14 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
                 replication.active_primary = is_active.then_some(primary);
             }
             let target = Target::Id(replication.repository);
-            let copied = match of_sidecars {
+            let attempt = replication.attempt;
+            let copied = match &of_sidecars {
                 None => transfer.transfer(replication).await,
                 Some(supervisor) => {
                     let Replication { repository, fence, target, .. } = replication;
                     let claim =
                         fence.map(|Fence { epoch, primary }| Claim { repository, epoch, primary: Some(primary) });
-                    supervisor.upgrade()?.catch_up(claim, target.storage()).await.map_err(Into::into)
+                    supervisor.upgrade()?.catch_up(claim, target.storage()).await
                 }
             };
             // Nodes copy only under an epoch, sidecars only from an up-to-date primary, and nobody may look this repository up.
@@ -251,6 +252,12 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
                 && found.epoch > epoch
             {
                 return Err(NewPrimary.into());
+            }
+            if let (Err(error), Some(supervisor)) = (&copied, of_sidecars)
+                && let Some(failed) = error.downcast_ref::<SourceFailed>()
+            {
+                // If the primary stays, the next failure tries again.
+                _ = supervisor.upgrade()?.replace_source(failed, attempt).await;
             }
             copied
         }))

@@ -10,6 +10,7 @@ mod data_loss;
 mod drills;
 mod elections;
 mod eras;
+mod failing_moves;
 mod failing_primaries;
 mod feed;
 mod guardian;

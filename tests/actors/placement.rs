@@ -28,15 +28,22 @@ const DELAY: Duration = Duration::from_secs(30);
 
 /// What the nodes have: pairs of a storage and a path.
 #[derive(Default)]
-struct Disks {
+pub(crate) struct Disks {
     data: Mutex<BTreeSet<(String, String)>>,
     is_held: watch::Sender<bool>,
+    /// The node whose copies and deletions fail.
+    pub(crate) read_only: Mutex<&'static str>,
+    /// The node whose deletions never end.
+    pub(crate) hung: Mutex<&'static str>,
 }
 
 impl ReplicaTransfer<u64> for Disks {
     fn transfer(&self, copy: Replication<u64>) -> TransferFuture<'_> {
         Box::pin(async move {
             self.is_held.subscribe().wait_for(|is_held| !is_held).await.unwrap();
+            if copy.target.storage().as_str() == *self.read_only.lock().unwrap() {
+                return Err("read-only".into());
+            }
             let (mut data, path) = (self.data.lock().unwrap(), copy.relative_path.to_string());
             if !data.contains(&(copy.source.storage().to_string(), path.clone())) {
                 return Err("the source has no data".into());
@@ -48,20 +55,26 @@ impl ReplicaTransfer<u64> for Disks {
 
     fn remove(&self, removal: Removal<u64>) -> TransferFuture<'_> {
         let replica = (removal.node.storage().to_string(), removal.primary.relative_path.to_string());
+        if replica.0 == *self.hung.lock().unwrap() {
+            return Box::pin(std::future::pending());
+        }
+        if replica.0 == *self.read_only.lock().unwrap() {
+            return Box::pin(std::future::ready(Err("read-only".into())));
+        }
         self.data.lock().unwrap().remove(&replica);
         Box::pin(std::future::ready(Ok(())))
     }
 }
 
-struct Cluster {
+pub(crate) struct Cluster {
     world: World,
-    disks: Arc<Disks>,
-    one: Supervisor<u64>,
+    pub(crate) disks: Arc<Disks>,
+    pub(crate) one: Supervisor<u64>,
 }
 
 impl Cluster {
     /// The repositories `r0`, `r1` and so on are on g1, g2 and g3, with the primary g1. `added` nodes are empty.
-    async fn new(repositories: usize, added: &[&str]) -> Self {
+    pub(crate) async fn new(repositories: usize, added: &[&str]) -> Self {
         let (world, disks) = (World::new(Profile::Default), Arc::<Disks>::default());
         let cluster = Self { one: start(&world, &disks, "s1").await, world, disks };
         cluster.one.placement_settings_update(|settings| settings.rebuild_delay = DELAY).await.unwrap();
@@ -80,21 +93,21 @@ impl Cluster {
     }
 
     /// The nodes with data of a repository.
-    fn having(&self, at: &str) -> String {
+    pub(crate) fn having(&self, at: &str) -> String {
         let data = self.disks.data.lock().unwrap();
         data.iter().filter(|(_, of)| of == at).map(|(host, _)| host.as_str()).collect::<Vec<_>>().join(" ")
     }
 
-    async fn comes_to(&self, at: &str, hosts: &str) {
+    pub(crate) async fn comes_to(&self, at: &str, hosts: &str) {
         wait::until(&format!("{at} is on {hosts}"), LIMIT, || self.having(at) == hosts).await;
     }
 
-    async fn assigned(&self, at: &str) -> String {
+    pub(crate) async fn assigned(&self, at: &str) -> String {
         let hosts = self.one.repository(&path(at)).await.unwrap().facts.assignments;
         hosts.iter().map(|host| host.as_str()).collect::<Vec<_>>().join(" ")
     }
 
-    async fn kill(&self, name: &str) {
+    pub(crate) async fn kill(&self, name: &str) {
         self.world.node(name).answers(DEAD);
         verdict(&self.one, name, Verdict::Unhealthy).await;
     }
@@ -113,7 +126,7 @@ impl Cluster {
         wait::until_async("moves have started", LIMIT, async || copying().await == count).await;
     }
 
-    async fn rests(&self) {
+    pub(crate) async fn rests(&self) {
         let is_done = async || {
             let report = self.one.placement_report().await.unwrap();
             report.counts.is_empty() && report.deletions.is_empty() && !report.settings.rebalance_once

@@ -262,6 +262,8 @@ fn an_erased_repository_is_deleted_wherever_it_has_been() {
         taken[1].error = Some("the disk is read-only".to_owned());
         scene.placement.deletions_end(&taken).await.unwrap();
         assert_eq!(scene.unfinished().await, [("g2".to_owned(), taken[1].error.clone()), ("g5".to_owned(), None)]);
+        let attempts = scene.placement.deletions(None).await.unwrap().into_iter().map(|deletion| deletion.attempts);
+        assert_eq!(Vec::from_iter(attempts), [1, 0]);
         let at =
             async |path: &str| scene.placement.deletions(Some((&vs(), &[path.parse().unwrap()]))).await.unwrap().len();
         assert_eq!((at("r").await, at("a").await), (2, 0));

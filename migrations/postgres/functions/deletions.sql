@@ -95,7 +95,7 @@ COMMENT ON FUNCTION quorate_deletions_take IS
 CREATE OR REPLACE FUNCTION quorate_deletions_end(results json) RETURNS json LANGUAGE plpgsql VOLATILE AS $$ BEGIN
     PERFORM quorate_moves_lock();
     UPDATE deletions SET error = r ->> 2, done_at = CASE WHEN r ->> 2 IS NULL THEN clock_timestamp() END,
-        due_at = clock_timestamp() + interval '5 seconds'
+        due_at = clock_timestamp() + interval '5 seconds' * (1 << least(attempts, 4)), attempts = attempts + 1
     FROM json_array_elements(results) AS r WHERE id = (r ->> 0)::bigint AND epoch = (r ->> 1)::bigint AND done_at IS NULL;
     DELETE FROM deletions WHERE id = ANY (ARRAY(
         SELECT id FROM deletions WHERE done_at < statement_timestamp() - interval '1 day' LIMIT 1000));

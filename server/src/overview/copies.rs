@@ -61,7 +61,11 @@ fn unfinished(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Option<(Level, Strin
         Some(stuck) => (Level::Warning, stuck),
         None => (Level::Ok, copies.next()?),
     };
-    let why = copy.error.as_deref().unwrap_or("it is written to faster than it is copied; see `copier.write_hold`");
+    let why = match &copy.error {
+        Some(error) => error,
+        None if facts.sidecars.contains_key(&copy.target) => "the primary or the in-sync set has changed meanwhile",
+        None => "it is written to faster than it is copied; see `copier.write_hold`",
+    };
     let (attempts, since) = (count(copy.attempts.into(), "attempt", "attempts"), duration(millis(age(copy))));
     let (path, node) = (&copy.relative_path, &copy.target.storage);
     Some((level, format!("; {path} is not copied to {node} after {attempts} in {since}: {why}")))

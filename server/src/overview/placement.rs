@@ -28,15 +28,11 @@ pub(crate) fn placement(report: &PlacementReport, copies: &[UnfinishedCopy], sid
     let of_moves =
         moves.iter().filter(|one| one.stuck).map(|one| format!("The move of {} is stuck: {}.", one.path, one.state));
     let failed = report.deletions.iter().filter_map(|one| {
-        Some(format!(
-            "{} has not deleted its data of {}: {}.",
-            one.node.storage,
-            one.relative_path,
-            one.error.as_ref()?
-        ))
+        Some(format!("{} has not deleted its data of {}: {}.", one.node.storage, one.relative_path, failure(one)?))
     });
     let stuck = halted(report)
         .chain(unplaced(report))
+        .chain(report.stalls.iter().take(LISTED_MAX).map(|why| format!("{why}.")))
         .chain(of_moves.take(LISTED_MAX))
         .chain(failed.take(LISTED_MAX))
         .collect();
@@ -85,14 +81,16 @@ fn shown(of: &MoveProgress, copies: &[UnfinishedCopy], sidecars: &Reports) -> Re
                 _ => None,
             });
             match (copy.and_then(|copy| Some((copy.attempts, copy.error.as_ref()?))), imported) {
-                (Some((attempts, error)), None) if attempts >= ATTEMPTS => {
-                    (format!("{node} fails to catch up: {error}"), true)
-                }
+                (Some((attempts, error)), None) => (
+                    format!("{node} fails to catch up: {error} ({})", count(attempts.into(), "attempt", "attempts")),
+                    attempts >= ATTEMPTS,
+                ),
                 (_, Some(bytes)) => (format!("{node} has received {}", size(bytes)), false),
-                (_, None) => (why.to_string(), false),
+                (None, None) => (why.to_string(), false),
             }
         }
         MoveState::Delayed(why) => (why.to_string(), true),
+        MoveState::Stalled(why) => (why.clone(), true),
         MoveState::HandingOver => ("the primary changes when running writes have ended".to_owned(), false),
         MoveState::Finishing => ("finishing".to_owned(), false),
         _ => ("queued".to_owned(), false),
@@ -110,10 +108,16 @@ fn shown(of: &MoveProgress, copies: &[UnfinishedCopy], sidecars: &Reports) -> Re
     }
 }
 
+/// The last error of a deletion, with the number of its attempts.
+fn failure(deletion: &Deletion) -> Option<String> {
+    let error = deletion.error.as_ref()?;
+    Some(if deletion.attempts > 1 { format!("{error} ({} attempts)", deletion.attempts) } else { error.clone() })
+}
+
 fn deletion(of: &Deletion, report: &PlacementReport) -> PendingDeletion {
     let is_up = report.nodes.iter().any(|usage| usage.node == of.node && usage.condition.is_up);
     let state = if is_up {
-        of.error.clone().unwrap_or_else(|| "due within a minute".to_owned())
+        failure(of).unwrap_or_else(|| "due within a minute".to_owned())
     } else {
         "the node is down".to_owned()
     };

@@ -11,15 +11,24 @@ use crate::{
     telemetry,
 };
 use actix::prelude::*;
-use futures_util::future::join_all;
-use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
-use tokio::time::timeout;
+use futures_util::{FutureExt as _, StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
 
 /// Maximum time of one attempt. The node goes on after it, and the next attempt waits for that.
 const ATTEMPT_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of deletions that a supervisor runs at a time.
+/// How long no supervisor takes a deletion again. Its result is stored within that time.
+const LEASE: Duration = Duration::from_secs(35);
+/// Maximum number of deletions that a supervisor begins at a time.
 const BATCH: u32 = 64;
+/// How long the next batch waits for a slow deletion.
+const SLOW_AFTER: Duration = Duration::from_secs(2);
+/// No batch begins beside so many slow deletions.
+const SLOW_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Calls to nodes. Each returns its deletion with the result.
+type Attempts = FuturesUnordered<LocalBoxFuture<'static, Deletion>>;
 
 #[derive(Clone)]
 pub(crate) struct DeleterConfig {
@@ -31,12 +40,13 @@ pub(crate) struct DeleterConfig {
 pub(crate) struct Deleter {
     config: DeleterConfig,
     timer: Timer,
-    is_deleting: bool,
+    /// The calls that have outlasted their batch. `None` during a round, which has them.
+    slow: Option<Attempts>,
 }
 
 impl Deleter {
     pub(crate) fn new(config: DeleterConfig) -> Self {
-        Self { config, timer: Timer::default(), is_deleting: false }
+        Self { config, timer: Timer::default(), slow: Some(Attempts::new()) }
     }
 }
 
@@ -50,39 +60,50 @@ impl Actor for Deleter {
 impl Handler<DeleteNow> for Deleter {
     type Result = ();
     fn handle(&mut self, _: DeleteNow, ctx: &mut Context<Self>) {
-        if mem::replace(&mut self.is_deleting, true) {
-            return;
-        }
-        ctx.spawn(delete_batch(self.config.clone()).into_actor(self).map(|result, this, ctx| {
-            let has_progress = result.inspect_err(telemetry::placement_failed).unwrap_or(false);
-            this.is_deleting = false;
-            this.timer.set(ctx, DeleteNow, if has_progress { Duration::ZERO } else { POLL_INTERVAL });
+        let Some(mut attempts) = self.slow.take() else { return };
+        let config = self.config.clone();
+        let round = async move {
+            _ = begin_batch(&config, &attempts).await.inspect_err(telemetry::placement_failed);
+            let ended = store_results(&config.placement, &mut attempts).await;
+            (ended.inspect_err(telemetry::placement_failed).unwrap_or(false), attempts)
+        };
+        ctx.spawn(round.into_actor(self).map(|(has_progress, slow), this, ctx| {
+            // Calls advance only during a round.
+            let pause = if has_progress || !slow.is_empty() { Duration::ZERO } else { POLL_INTERVAL };
+            this.slow = Some(slow);
+            this.timer.set(ctx, DeleteNow, pause);
         }));
     }
 }
 
-/// Returns whether any deletion has ended.
-async fn delete_batch(DeleterConfig { placement, delete }: DeleterConfig) -> Result<bool, Error> {
+async fn begin_batch(DeleterConfig { placement, delete }: &DeleterConfig, attempts: &Attempts) -> Result<(), Error> {
     let waiting: BTreeSet<NodeId> = placement.records.borrow().deletions.keys().cloned().collect();
-    if waiting.is_empty() || !placement.may_move() {
-        return Ok(false);
+    if waiting.is_empty() || !placement.may_move() || attempts.len() >= SLOW_MAX {
+        return Ok(());
     }
     let nodes = placement.shared.compared_nodes();
     if waiting.is_disjoint(&nodes) {
-        return Ok(false);
+        return Ok(());
     }
 
-    let mut taken = placement.query(|store| store.deletions_take(&nodes, BATCH, ATTEMPT_MAX)).await?;
-    if taken.is_empty() {
-        return Ok(false);
+    for deletion in placement.query(|store| store.deletions_take(&nodes, BATCH, LEASE)).await? {
+        let attempt = timeout(ATTEMPT_MAX, delete(deletion.clone())).map(move |ended| {
+            let error = match ended {
+                Ok(result) => result.unwrap_or_else(|error| Some(error.to_string())),
+                Err(_) => Some(format!("no response within {ATTEMPT_MAX:?}")),
+            };
+            Deletion { error, ..deletion }
+        });
+        attempts.push(attempt.boxed_local());
     }
-    let attempt = async |deletion: &mut Deletion| {
-        deletion.error = match timeout(ATTEMPT_MAX, delete(deletion.clone())).await {
-            Ok(result) => result.unwrap_or_else(|error| Some(error.to_string())),
-            Err(_) => Some(format!("no response within {ATTEMPT_MAX:?}")),
-        };
-    };
-    join_all(taken.iter_mut().map(attempt)).await;
-    placement.query(|store| store.deletions_end(&taken)).await?;
-    Ok(taken.iter().any(|deletion| deletion.error.is_none()))
+    Ok(())
+}
+
+/// Waits for all calls but the slow ones. Returns whether any deletion has succeeded.
+async fn store_results(placement: &Placement, attempts: &mut Attempts) -> Result<bool, Error> {
+    let ended: Vec<Deletion> = attempts.take_until(sleep(SLOW_AFTER)).collect().await;
+    if !ended.is_empty() {
+        placement.query(|store| store.deletions_end(&ended)).await?;
+    }
+    Ok(ended.iter().any(|deletion| deletion.error.is_none()))
 }

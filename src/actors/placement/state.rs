@@ -1,11 +1,12 @@
 //! What a supervisor knows about placement. It outlives the actors.
 
 use crate::{
-    actors::SharedState,
+    actors::{SharedState, clock::MonotonicClock},
     error::Error,
     rules::{
         ids::{NodeId, VirtualStorage},
-        placement::{Plan, schedule::Outlook},
+        placement::{Plan, Step, failures::FailedTargets, schedule::Outlook},
+        time::Timestamp,
     },
     store::{
         Answer, Store,
@@ -14,13 +15,61 @@ use crate::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{self, Arc, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, timeout},
 };
+
+/// How long the error of a step is kept without another attempt. Above the mover's longest backoff.
+const STEP_KEPT: Duration = Duration::from_secs(60);
+
+/// Failed attempts in a row.
+#[derive(Clone)]
+pub(crate) struct Failed {
+    pub(crate) attempts: u32,
+    pub(crate) error: String,
+    pub(crate) first: Instant,
+    last: Instant,
+}
+
+impl Failed {
+    fn after(earlier: Option<Self>, error: &Error) -> Self {
+        let now = Instant::now();
+        let (attempts, first) = earlier.map_or((0, now), |failed| (failed.attempts, failed.first));
+        Self { attempts: attempts.saturating_add(1), error: error.to_string(), first, last: now }
+    }
+}
+
+/// What this supervisor has seen fail.
+#[derive(Default)]
+pub(crate) struct Failures {
+    pub(crate) targets: FailedTargets,
+    pub(crate) plan: Option<Failed>,
+    /// By the id of the move.
+    pub(crate) steps: BTreeMap<i64, Failed>,
+    /// The step that each move had to make at the last report, and since when.
+    pub(crate) due_steps: BTreeMap<i64, (Step, Instant)>,
+}
+
+impl Failures {
+    pub(crate) fn record_plan(&mut self, error: Option<&Error>) {
+        self.plan = error.map(|error| Failed::after(self.plan.take(), error));
+    }
+
+    pub(crate) fn record_step(&mut self, id: i64, error: Option<&Error>) {
+        let earlier = self.steps.remove(&id);
+        if let Some(error) = error {
+            self.steps.insert(id, Failed::after(earlier, error));
+        }
+    }
+
+    pub(crate) fn expire_steps(&mut self) {
+        self.steps.retain(|_, failed| failed.last.elapsed() < STEP_KEPT);
+    }
+}
 
 pub(crate) struct Placement {
     pub(super) shared: Arc<SharedState>,
@@ -35,6 +84,8 @@ pub(crate) struct Placement {
     pub(super) down_since: watch::Sender<BTreeMap<NodeId, Instant>>,
     /// This supervisor's last plans, without their moves.
     pub(crate) unplaced: watch::Sender<BTreeMap<VirtualStorage, Plan>>,
+    failures: sync::Mutex<Failures>,
+    clock: MonotonicClock,
 }
 
 impl Placement {
@@ -52,7 +103,17 @@ impl Placement {
             reading: Mutex::default(),
             down_since: watch::Sender::default(),
             unplaced: watch::Sender::default(),
+            failures: sync::Mutex::default(),
+            clock: MonotonicClock::default(),
         })
+    }
+
+    pub(crate) fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.clock.now()
     }
 
     pub(crate) fn store(&self) -> Result<&dyn PlacementStore, Error> {

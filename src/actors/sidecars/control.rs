@@ -292,6 +292,9 @@ impl<C: Clone + Send + Sync + 'static> ControlStream<C> {
                 sidecars.collect(id, number, |collected| collected.sizes.get_or_insert_default().extend(more));
             }
             SidecarMessage::Holdings(number, all) => sidecars.collect(id, number, |collected| collected.holdings = all),
+            SidecarMessage::SourceFailed(number) => {
+                sidecars.collect(id, number, |collected| collected.has_source_failed = true)
+            }
             SidecarMessage::Seen(seen) => sidecars.observe(&id.virtual_storage, &seen),
             SidecarMessage::V1(FromSidecar::Report(report)) => self.take_report(report, Details::default())?,
             SidecarMessage::Report { report, details } => {

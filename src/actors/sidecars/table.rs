@@ -23,7 +23,11 @@ type Sizes = Option<Vec<(RepositoryId, u64)>>;
 pub(crate) struct Collected {
     pub(super) sizes: Sizes,
     pub(crate) holdings: Vec<Holding>,
+    pub(crate) has_source_failed: bool,
 }
+
+/// The result of a command, and what has arrived before it.
+type Ended = (Result<(), String>, Collected);
 
 /// The configured sidecars.
 #[derive(Default)]
@@ -38,7 +42,7 @@ pub(super) struct Sidecar {
     actor: ChildKey,
     /// `None` between two streams.
     pub(super) outgoing: Option<mpsc::Sender<SupervisorMessage>>,
-    commands: BTreeMap<u64, (oneshot::Sender<Result<Collected, String>>, Collected)>,
+    commands: BTreeMap<u64, (oneshot::Sender<Ended>, Collected)>,
     last_command: u64,
     pub(super) report: Result<Report, String>,
     /// Of the last report, also after its stream has ended.
@@ -122,7 +126,7 @@ impl Sidecars {
 
     pub(super) fn finish(&self, node: &NodeId, command: u64, result: Result<(), String>) {
         if let Some((sender, collected)) = self.with(node, |sidecar| sidecar.commands.remove(&command)) {
-            _ = sender.send(result.map(|()| collected));
+            _ = sender.send((result, collected));
         }
     }
 
@@ -207,6 +211,13 @@ impl Sidecars {
         node: &NodeId,
         message: impl FnOnce(u64) -> SupervisorMessage,
     ) -> Result<Collected, String> {
+        let (result, collected) = self.attempt(node, message).await;
+        result.map(|()| collected)
+    }
+
+    /// The same, with what has arrived before an error.
+    pub(crate) async fn attempt(&self, node: &NodeId, message: impl FnOnce(u64) -> SupervisorMessage) -> Ended {
+        let failed = |why: &str| (Err(why.to_owned()), Collected::default());
         let (sender, done) = oneshot::channel();
         let number = self.with(node, |sidecar| {
             sidecar.last_command = sidecar.last_command.wrapping_add(1);
@@ -214,7 +225,8 @@ impl Sidecars {
             sidecar.commands.insert(sidecar.last_command, (sender, Collected::default()));
             Some(sidecar.last_command)
         });
-        let _awaited = Awaited(self, node, number.ok_or(NOT_CONNECTED)?);
-        done.await.map_err(|_| "the connection to it was lost")?
+        let Some(number) = number else { return failed(NOT_CONNECTED) };
+        let _awaited = Awaited(self, node, number);
+        done.await.unwrap_or_else(|_| failed("the connection to it was lost"))
     }
 }

@@ -6,9 +6,12 @@
 //! | `room` | whether a disk has room for a replica |
 //! | `step` | what happens next in one move |
 //! | `schedule` | when the mover takes a `survey`, plans, and makes which steps |
+//! | `failures` | when a move whose copy fails takes another target |
 //! | `throttle` | when the next move may start |
 //! | `settings` | what operators can change, and whether dead nodes are rebuilt now |
 
+#[cfg(feature = "runtime")]
+pub(crate) mod failures;
 mod plan;
 mod room;
 #[cfg(feature = "runtime")]
@@ -36,7 +39,7 @@ pub use throttle::Throttle;
 
 use super::ids::{RepositoryId, Storage, Zone};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of moves that have started. One read returns them all.
 #[doc(hidden)]
@@ -142,6 +145,8 @@ pub struct NodeCondition {
     pub space: Option<Space>,
     /// Whether it is about to delete replicas, which its disk does not show yet.
     pub is_freeing: bool,
+    /// The repositories that it has lately failed to copy, as the target of a move.
+    pub(crate) failed_copies: BTreeSet<RepositoryId>,
 }
 
 impl NodeCondition {

@@ -25,6 +25,8 @@ const PAUSE_PER_COPY: Duration = Duration::from_micros(1_250);
 /// Pauses between plans that start nothing.
 const REPLAN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
+/// Pauses after a step of one move has failed.
+const STEP_RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(10));
 /// The pause after a handover has given way to a long write. Each attempt holds the other writes back.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(30);
 
@@ -52,6 +54,8 @@ pub(crate) struct Advanced {
     pub(crate) has_failed: bool,
     /// The ids of the moves that have given way to a long write.
     pub(crate) yielded: Vec<i64>,
+    /// The ids of the moves whose step has failed otherwise.
+    pub(crate) failed: Vec<i64>,
 }
 
 pub(crate) enum Input {
@@ -118,6 +122,8 @@ pub(crate) struct Schedule {
     arrivals: Arrivals,
     /// When moves have given way to a long write.
     yielded: BTreeMap<i64, Timestamp>,
+    /// The moves whose step has failed lately, each with the end of its pause.
+    failed: BTreeMap<i64, (Backoff, Timestamp)>,
 }
 
 impl Schedule {
@@ -139,6 +145,7 @@ impl Schedule {
             throttle: Throttle::default(),
             arrivals: Arrivals::default(),
             yielded: BTreeMap::new(),
+            failed: BTreeMap::new(),
         }
     }
 
@@ -189,7 +196,11 @@ impl Schedule {
                 self.plan_at = now.after(self.replan.pause().max(now.since(self.plan_began)));
                 self.end_round(POLL.next())
             }
-            Input::Advanced(Advanced { has_progress, has_failed, yielded }) => {
+            Input::Advanced(Advanced { has_progress, has_failed, yielded, failed }) => {
+                for id in failed {
+                    let (backoff, retry_at) = self.failed.entry(id).or_insert((STEP_RETRY, now));
+                    *retry_at = now.after(backoff.pause());
+                }
                 self.yielded.extend(yielded.into_iter().map(|id| (id, now)));
                 if has_failed {
                     return self.handle(now, Input::Failed);
@@ -243,8 +254,12 @@ impl Schedule {
         let mut active = Vec::new();
         self.arrivals.expire(now);
         self.yielded.retain(|_, since| now.since(*since) < HANDOVER_PAUSE);
+        self.failed.retain(|_, (_, retry_at)| now.since(*retry_at) < HANDOVER_PAUSE);
 
         steps.retain(|(stored, _)| !self.yielded.contains_key(&stored.id));
+        steps.retain(|(stored, _)| self.failed.get(&stored.id).is_none_or(|(_, retry_at)| now >= *retry_at));
+        // A move whose copy keeps failing leaves its slot to others.
+        steps.retain(|(stored, step)| !(matches!(step, Step::Wait(_)) && self.survey.is_failing(stored)));
         steps.retain(|(StoredMove { id, virtual_storage, planned, stage, .. }, step)| {
             let target = planned.to.clone().map(|to| NodeId::new(virtual_storage.clone(), to));
             let starts = matches!(step, Step::Start(_));

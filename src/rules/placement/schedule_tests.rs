@@ -79,10 +79,21 @@ fn moves_start_only_under_the_lease_and_within_the_limit() {
 fn a_move_that_has_given_way_to_a_long_write_rests_for_half_a_minute() {
     let mut schedule = Schedule::new();
     round(&mut schedule, at(0), true);
-    schedule.handle(at(0), Input::Advanced(Advanced { has_progress: false, has_failed: true, yielded: vec![1] }));
+    schedule.handle(at(0), Input::Advanced(Advanced { has_failed: true, yielded: vec![1], ..Advanced::default() }));
     assert_eq!(advanced_ids(round(&mut schedule, at(29_000), true)), [2, 3]);
     schedule.handle(at(29_000), Input::Advanced(Advanced::default()));
     assert_eq!(advanced_ids(round(&mut schedule, at(30_000), true)), [1, 2]);
+}
+
+#[test]
+fn a_step_that_fails_backs_off_and_leaves_its_slot_to_others() {
+    let mut schedule = Schedule::new();
+    for _ in 0..8 {
+        schedule.handle(at(0), Input::Advanced(Advanced { failed: vec![1], ..Advanced::default() }));
+    }
+    assert_eq!(advanced_ids(round(&mut schedule, at(2_000), true)), [2, 3]);
+    schedule.handle(at(2_000), Input::Advanced(Advanced::default()));
+    assert_eq!(advanced_ids(round(&mut schedule, at(3_000), true)), [1, 2]);
 }
 
 #[test]

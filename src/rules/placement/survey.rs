@@ -1,7 +1,11 @@
 //! The facts of placement beside the repositories, from one moment.
 
-use super::{MoveReason, NodeCondition, NodeConditions, PlacementSettings, Step, StoredMove, next_step};
-use crate::rules::ids::{NodeId, VirtualStorage};
+use super::{
+    Delay, MoveReason, NodeCondition, NodeConditions, PlacementSettings, Step, StoredMove,
+    failures::{FailedCopies, gives_up},
+    next_step,
+};
+use crate::rules::ids::{NodeId, RepositoryId, VirtualStorage};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -16,6 +20,15 @@ pub(crate) struct Survey {
     pub(crate) waiting: BTreeSet<MoveReason>,
     /// Whether a move that an operator has asked for waits or runs.
     pub(crate) has_requested_moves: bool,
+    /// The copies of running moves that keep failing.
+    pub(crate) failing: FailedCopies,
+}
+
+impl StoredMove {
+    /// The replica that it creates.
+    pub(crate) fn target(&self) -> Option<(NodeId, RepositoryId)> {
+        Some((NodeId::new(self.virtual_storage.clone(), self.planned.to.clone()?), self.planned.repository))
+    }
 }
 
 impl Survey {
@@ -27,9 +40,21 @@ impl Survey {
 
     /// [`Step::Reclaim`] is made together with the start. A move that was given up between the two would leave data that nothing deletes.
     pub(crate) fn step_of(&self, stored: &StoredMove) -> Step {
-        let nodes = self.nodes.get(&stored.virtual_storage);
+        let Some(nodes) = self.nodes.get(&stored.virtual_storage) else { return Step::End };
         let stored = StoredMove { has_deletion: false, ..stored.clone() };
-        nodes.map_or(Step::End, |nodes| next_step(&stored, nodes, self.settings.watermark))
+        let watermark = self.settings.watermark;
+        let step = next_step(&stored, nodes, watermark);
+        if matches!(step, Step::Wait(Delay::CatchUp(_)))
+            && self.is_failing(&stored)
+            && gives_up(&stored, nodes, watermark)
+        {
+            return next_step(&StoredMove { is_cancelled: true, ..stored }, nodes, watermark);
+        }
+        step
+    }
+
+    pub(super) fn is_failing(&self, stored: &StoredMove) -> bool {
+        !self.failing.is_empty() && stored.target().is_some_and(|target| self.failing.contains_key(&target))
     }
 
     /// The nodes to which a waiting move has a step to make: it starts, or is given up.

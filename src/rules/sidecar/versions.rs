@@ -112,6 +112,8 @@ pub enum SidecarMessage {
     Seen(Roster),
     /// Version 2. The result of the query with this number.
     Holdings(u64, Vec<Holding>),
+    /// Version 2. Precedes the error of the catch-up with this number, if another primary may succeed.
+    SourceFailed(u64),
     /// Any other message of version 1.
     #[serde(untagged)]
     V1(FromSidecar),

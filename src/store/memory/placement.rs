@@ -85,6 +85,7 @@ impl Placement {
             epoch: erased.or(row.epoch),
             primary: None,
             error: None,
+            attempts: 0,
         };
         self.deletions.insert((repository, storage), StoredDeletion { deletion, due_at, done_at: None });
     }
@@ -331,7 +332,8 @@ impl PlacementStore for MemoryStore {
                     known.filter(|one| (one.deletion.id, one.deletion.epoch, one.done_at) == (*id, *epoch, None))
                 {
                     (one.done_at, one.due_at) =
-                        (error.is_none().then_some(*now), now.saturating_add(micros(DELETION_PAUSE)));
+                        (error.is_none().then_some(*now), now.saturating_add(micros(one.deletion.backoff())));
+                    one.deletion.attempts += 1;
                     one.deletion.error.clone_from(error);
                 }
             }

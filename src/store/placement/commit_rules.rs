@@ -12,7 +12,7 @@ use crate::{
 };
 use std::{collections::BTreeSet, time::Duration};
 
-/// The pause after a deletion has failed, or was not permitted.
+/// The pause after a deletion has first failed, or was not permitted.
 pub(in crate::store) const DELETION_PAUSE: Duration = Duration::from_secs(5);
 /// How long a finished deletion stays on record.
 pub(in crate::store) const DELETION_KEPT: Duration = Duration::from_secs(86_400);
@@ -111,6 +111,11 @@ impl MoveRow {
 }
 
 impl Deletion {
+    /// The pause if the present attempt fails. `quorate_deletions_end` has the same.
+    pub(in crate::store) fn backoff(&self) -> Duration {
+        DELETION_PAUSE.saturating_mul(1 << self.attempts.min(4))
+    }
+
     /// `row` is the repository at its path if it erases, and otherwise that with its id. A permission updates what the node is told.
     pub(in crate::store) fn permit(&mut self, row: Option<&Repository>, healthy: &BTreeSet<NodeId>) -> Permission {
         let (row, storage) = match (self.erases, row) {

@@ -69,7 +69,7 @@ pub trait PlacementStore: Send + Sync {
         limit: u32,
         lease: Duration,
     ) -> Answer<'a, Vec<Deletion>>;
-    /// Ends the deletions without an error. The others are due again in five seconds.
+    /// Ends the deletions without an error. The others are due again after a backoff of 5 to 80 seconds.
     fn deletions_end<'a>(&'a self, results: &'a [Deletion]) -> Answer<'a, ()>;
     /// Ends a deletion, because the storage is to get a replica again. `false`: a call under the current epoch may still reach the node.
     /// Repeat it under a later one.
@@ -189,4 +189,6 @@ pub struct Deletion {
     pub primary: Option<Storage>,
     /// Why it has not ended yet.
     pub error: Option<String>,
+    /// The number of calls to the node that have failed. May be 0 for a deletion that was just permitted.
+    pub attempts: u32,
 }

@@ -116,6 +116,9 @@ struct DeletionRow {
     epoch: Option<i64>,
     primary: Option<Storage>,
     error: Option<String>,
+    /// Not in `quorate_deletion_row`, whose length earlier releases check.
+    #[serde(default)]
+    attempts: i32,
 }
 
 impl From<DeletionRow> for Deletion {
@@ -123,7 +126,18 @@ impl From<DeletionRow> for Deletion {
         let DeletionRow { id, repository, relative_path, replica_path, erases, primary, error, .. } = row;
         let node = NodeId::new(row.virtual_storage, row.storage);
         let epoch = row.epoch.and_then(|raw| Epoch::from_i64(raw).ok());
-        Self { id, repository, node, relative_path, replica_path, erases, epoch, primary, error }
+        Self {
+            id,
+            repository,
+            node,
+            relative_path,
+            replica_path,
+            erases,
+            epoch,
+            primary,
+            error,
+            attempts: row.attempts.unsigned_abs(),
+        }
     }
 }
 
@@ -299,6 +313,7 @@ impl PlacementStore for PostgresStore {
                 deletions::epoch.nullable(),
                 no_primary,
                 deletions::error,
+                deletions::attempts,
             ))
             .into_boxed();
         if let Some((virtual_storage, paths)) = erasing {

@@ -51,6 +51,7 @@ diesel::table! {
         due_at -> Timestamptz,
         done_at -> Nullable<Timestamptz>,
         error -> Nullable<Text>,
+        attempts -> Int4,
     }
 }
 

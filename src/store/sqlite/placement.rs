@@ -90,13 +90,26 @@ struct PendingDeletion {
     erases: bool,
     epoch: i64,
     error: Option<String>,
+    attempts: i64,
 }
 
 impl From<PendingDeletion> for Deletion {
     fn from(row: PendingDeletion) -> Self {
-        let PendingDeletion { id, repository_id, node, relative_path, replica_path, erases, epoch, error } = row;
+        let PendingDeletion { id, repository_id, node, relative_path, replica_path, erases, epoch, error, .. } = row;
+        let attempts = u32::try_from(row.attempts).unwrap_or(u32::MAX);
         let epoch = Epoch::from_i64(epoch).ok();
-        Self { id, repository: repository_id, node, relative_path, replica_path, erases, epoch, primary: None, error }
+        Self {
+            id,
+            repository: repository_id,
+            node,
+            relative_path,
+            replica_path,
+            erases,
+            epoch,
+            primary: None,
+            error,
+            attempts,
+        }
     }
 }
 
@@ -431,10 +444,13 @@ impl PlacementStore for SqliteStore {
     fn deletions_end<'a>(&'a self, results: &'a [Deletion]) -> Answer<'a, ()> {
         let results = results.to_vec();
         self.write(StoreOp::Deletions, move |conn| {
-            for Deletion { id, epoch, error, .. } in results {
+            for deletion in results {
+                let backoff = deletion.backoff();
+                let Deletion { id, epoch, error, .. } = deletion;
                 let ended = (
                     deletions::error.eq(error.as_deref().map(shortened)),
-                    deletions::due_at.eq(Now + millis(DELETION_PAUSE)),
+                    deletions::due_at.eq(Now + millis(backoff)),
+                    deletions::attempts.eq(deletions::attempts + 1),
                     error.is_none().then_some(deletions::done_at.eq(Now.nullable())),
                 );
                 let is_current = deletions::epoch.nullable().eq(epoch).and(deletions::done_at.is_null());

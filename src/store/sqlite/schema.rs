@@ -64,6 +64,7 @@ diesel::table! {
         due_at -> BigInt,
         done_at -> Nullable<BigInt>,
         error -> Nullable<Text>,
+        attempts -> BigInt,
     }
 }
 

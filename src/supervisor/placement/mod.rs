@@ -7,10 +7,12 @@
 //! | `planning` | collects the facts for a plan, and stores its moves |
 //! | `steps` | the operations of the mover: its plans, and the steps of moves |
 //! | `deletions` | erases repositories, and has a node delete data |
+//! | `failures` | finds the moves that make no progress |
 //! | `report` | what operators see |
 
 mod admission;
 mod deletions;
+mod failures;
 mod nodes;
 mod planning;
 mod report;
@@ -147,6 +149,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let storages = self.within(self.inspection()?.cluster_details()).await?.storages;
         let (is_paused, labels) =
             (self.maintenance().await?.pause.is_some(), self.within(self.operation_store()?.labels()).await?);
+        let failing = self.failing_copies(records).await?;
         let Outlook { healthy, overdue, leaving, .. } = self.inner.placement.outlook();
         let mut nodes = BTreeMap::<_, NodeConditions>::new();
         let config = self.config();
@@ -166,6 +169,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 is_dead: overdue.contains(&node) && !attributes.draining,
                 space: self.inner.sidecars.usage(&node).space,
                 is_freeing: records.deletions.contains_key(&node),
+                failed_copies: self.inner.placement.failures().targets.of(&node).map(|(id, _)| id).collect(),
             };
             nodes.entry(node.virtual_storage).or_default().insert(node.storage, condition);
         }
@@ -177,6 +181,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             is_leased_elsewhere: records.mover.as_ref().is_some_and(|name| name != self.inner.name.as_str()),
             waiting: records.moves.iter().filter(|count| !count.has_started).map(|count| count.reason).collect(),
             has_requested_moves: records.moves.iter().any(|count| is_requested(count.reason)),
+            failing,
         })
     }
 }

@@ -38,6 +38,8 @@ pub struct PlacementReport {
     pub named: Vec<(RelativePath, Unplaced)>,
     /// The virtual storages in which dead nodes are not rebuilt now.
     pub halts: BTreeMap<VirtualStorage, RebuildHalt>,
+    /// Why moves that are wanted are not planned, each with its attempts and its last error.
+    pub stalls: Vec<String>,
 }
 
 /// What one node holds.
@@ -94,6 +96,8 @@ pub enum MoveState {
     HandingOver,
     /// The old replica is taken off the record.
     Finishing,
+    /// Its next step is overdue, for this reason.
+    Stalled(String),
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
@@ -114,6 +118,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 (self.inner.sidecars.usage(&node).bytes, records.deletions.get(&node).copied().unwrap_or(0));
             nodes.push(NodeUsage { node, condition: condition.clone(), replicas, primaries, bytes, deletions });
         }
+        let moves =
+            if records.moves.is_empty() { Vec::new() } else { self.within(store.moves_next(None, LISTED_MAX)).await? };
+        let mut stalled = self.stalled_steps(&survey, &moves, records.mover.as_deref());
         let progress = |one: StoredMove| {
             let usual = if one.stage == Stage::Waiting { MoveState::Queued } else { MoveState::Finishing };
             let state = match survey.step_of(&one) {
@@ -127,11 +134,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 | Step::RollBack(_)
                 | Step::End => usual,
             };
+            let state = stalled.remove(&one.id).map_or(state, MoveState::Stalled);
             let StoredMove { virtual_storage, planned, age, repository, .. } = one;
             Some(MoveProgress { virtual_storage, relative_path: repository?.relative_path, planned, state, age })
         };
-        let moves =
-            if records.moves.is_empty() { Vec::new() } else { self.within(store.moves_next(None, LISTED_MAX)).await? };
         let deletions =
             if records.deletions.is_empty() { Vec::new() } else { self.within(store.deletions(None)).await? };
         let plans = self.inner.placement.unplaced.borrow().clone();
@@ -147,6 +153,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             unplaced: plans.values().map(|plan| plan.unplaced).sum(),
             named: self.with_paths(plans.into_values().flat_map(|plan| plan.named).collect()).await?,
             halts: survey.nodes.iter().filter_map(halt).collect(),
+            stalls: self.stalled_plans(&survey),
         })
     }
 

@@ -27,7 +27,19 @@ const STEPS_MAX: usize = 64;
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns whether there are any moves.
-    pub(super) async fn replan(&self, Replan { survey, is_quiet }: Replan) -> Result<bool, Error> {
+    pub(super) async fn replan(&self, order: Replan) -> Result<bool, Error> {
+        let mut unmeasured = None;
+        let planned = self.replace_moves(order, &mut unmeasured).await;
+        self.inner.placement.failures().record_plan(planned.as_ref().err().or(unmeasured.as_ref()));
+        planned
+    }
+
+    /// Sets `unmeasured` if a rebalancing has to wait for the sizes of a node. The required moves are stored all the same.
+    async fn replace_moves(
+        &self,
+        Replan { survey, is_quiet }: Replan,
+        unmeasured: &mut Option<Error>,
+    ) -> Result<bool, Error> {
         let store = self.placement_store()?;
         let settings = &survey.settings;
         let mut rebalance = (settings.rebalance || settings.rebalance_once) && !survey.has_requested_moves;
@@ -36,8 +48,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let mut handovers = BTreeMap::new();
         for (of, nodes) in &survey.nodes {
             let rebuild = settings.rebuild_halt(survey.is_paused, nodes).is_none();
-            let (mut planned, unmeasured) = self.plan(&survey, of, Wanted { rebuild, rebalance, factor: None }).await?;
-            rebalance &= unmeasured.inspect(telemetry::placement_failed).is_none();
+            let (mut planned, error) = self.plan(&survey, of, Wanted { rebuild, rebalance, factor: None }).await?;
+            if let Some(error) = error.inspect(telemetry::placement_failed).filter(|_| rebalance) {
+                *unmeasured = Some(error);
+                rebalance = false;
+            }
             moves.insert(of, mem::take(&mut planned.moves));
             handovers.insert(of, mem::take(&mut planned.handovers));
             plans.insert(of.clone(), planned);
@@ -59,7 +74,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
         // Primaries come last, because moves of replicas move primaries, too.
         let is_balanced = rebalance && moves.is_empty() && is_quiet && self.spread_primaries(handovers).await?;
-        if is_balanced && settings.rebalance_once {
+        let avoids_target = survey.each().any(|(_, node)| node.takes_replicas() && !node.failed_copies.is_empty());
+        if is_balanced && !avoids_target && settings.rebalance_once {
             self.placement_settings_update(|settings| settings.rebalance_once = false).await?;
         }
         Ok(!moves.is_empty())
@@ -76,18 +92,25 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Ok(true)
     }
 
-    /// A step that fails is left to the next round.
+    /// A step that fails is left to a later round.
     pub(super) async fn advance_moves(&self, steps: Vec<(StoredMove, Step)>) -> Advanced {
         let mut advanced = Advanced::default();
         let mut changes = Vec::new();
+        self.inner.placement.failures().expire_steps();
         let prepare = async |(stored, step)| (self.reclaim_and_prepare(&stored, &step).await, stored, step);
         let mut prepared = stream::iter(steps).map(prepare).buffer_unordered(STEPS_MAX);
         while let Some((result, stored, step)) = prepared.next().await {
+            let mut failures = self.inner.placement.failures();
+            failures.record_step(stored.id, result.as_ref().err());
+            if let (Step::Unassign, Some((node, repository))) = (&step, stored.target()) {
+                failures.targets.forget(node, repository);
+            }
             match (result.inspect_err(|error| telemetry::move_step_failed(&stored.planned, error)), step) {
                 (Ok(Some(change)), _) => changes.push(change),
                 (Ok(None), Step::HandOver(_)) => advanced.has_progress = true,
                 (Err(Error::WritesRunning), Step::HandOver(_) | Step::Start(_)) => advanced.yielded.push(stored.id),
-                _ => {}
+                (Err(_), _) | (Ok(None), Step::Forget(_)) => advanced.failed.push(stored.id),
+                (Ok(None), _) => {}
             }
         }
 

@@ -4,11 +4,13 @@
 //! `requests` and `checks` do what sidecars ask for. This file has what the supervisor itself asks of them.
 
 mod backup;
+mod catch_up;
 mod checks;
 mod creation;
 mod inventory;
 mod requests;
 
+pub(super) use catch_up::SourceFailed;
 pub(super) use checks::CheckPermits;
 
 use super::Supervisor;
@@ -129,19 +131,6 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 return done;
             }
         }
-    }
-
-    /// Returns when the database may record this replica as up to date under the claim. Nothing else may make it so.
-    pub(super) async fn catch_up(&self, claim: Option<Claim>, storage: &Storage) -> Result<(), Error> {
-        let claim = claim.ok_or(Error::NoPrimary)?;
-        let facts = self.repository(&Target::Id(claim.repository)).await?.facts;
-        let route = Route { claim, ..self.route_of(&facts).await? };
-        let is_sidecar =
-            |storage| self.is_sidecar(&NodeId::new(facts.virtual_storage.clone(), Storage::clone(storage)));
-        if !route.claim.primary.iter().chain([storage]).all(is_sidecar) {
-            return Err(Error::Unsupported("sidecars and other nodes cannot replicate to each other"));
-        }
-        self.command(&facts, storage, Command::CatchUp(route)).await
     }
 
     /// `None`: its primary is no sidecar. Reads nothing in a cluster without sidecars.

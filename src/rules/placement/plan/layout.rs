@@ -11,6 +11,9 @@ use std::{borrow::Borrow, cmp::Reverse, collections::BTreeMap};
 /// Added to each size, so that empty repositories are spread, too, and all by count if no size is known.
 const BASE_WEIGHT: u64 = 1_024;
 
+/// A rebalancing leaves out a node that has failed to copy so many repositories. A single failure may be the repository's.
+const FAILED_MAX: usize = 3;
+
 /// The position of a node in [`Layout::nodes`].
 pub(super) type Place = usize;
 
@@ -152,6 +155,15 @@ impl Layout {
         self.is(place, |node| node.has_room_for(reason, repository.bytes, self.watermark))
     }
 
+    pub(super) fn has_failed(&self, place: Place, repository: &Repository) -> bool {
+        self.is(place, |node| node.failed_copies.contains(&repository.id))
+    }
+
+    /// Whether only a move that is required may go there.
+    pub(super) fn is_avoided(&self, place: Place, repository: &Repository) -> bool {
+        self.has_failed(place, repository) || self.is(place, |node| node.failed_copies.len() >= FAILED_MAX)
+    }
+
     /// The nodes that take replicas, and have none of this repository.
     pub(super) fn candidates(&self, repository: &Repository) -> impl Iterator<Item = Place> + Clone {
         let takes = |place: &Place| self.is(*place, NodeCondition::takes_replicas) && !repository.hosts.contains(place);
@@ -166,7 +178,10 @@ impl Layout {
         reason: MoveReason,
     ) -> Option<Place> {
         let fitting = self.candidates(repository).filter(|place| self.has_room(*place, repository, reason));
-        fitting.min_by_key(|place| (self.beside(repository, *place, from), self.load(*place)))
+        fitting.min_by_key(|place| {
+            let crowd = self.beside(repository, *place, from);
+            (self.has_failed(*place, repository), crowd, self.is_avoided(*place, repository), self.load(*place))
+        })
     }
 
     /// Moves a replica of the repository at this position. One that moves twice makes one move.

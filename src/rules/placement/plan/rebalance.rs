@@ -46,7 +46,9 @@ fn misplaced(layout: &Layout, repository: &Repository, has_zones: bool) -> Optio
         if !is_full && (crowd == 0 || !has_zones) {
             return None;
         }
-        let to = layout.best_target(repository, Some(from), MoveReason::Balance)?;
+        let to = layout
+            .best_target(repository, Some(from), MoveReason::Balance)
+            .filter(|to| !layout.is_avoided(*to, repository))?;
         let there = layout.beside(repository, to, Some(from));
         let reason = (there < crowd).then_some(MoveReason::Zone);
         Some((from, to, reason.or((is_full && there == crowd).then_some(MoveReason::Watermark))?))
@@ -119,7 +121,10 @@ impl Loads {
             |layout: &Layout, of: &Repository| layout.beside(of, to, Some(from)) <= layout.beside(of, from, Some(from));
         let fits = |layout: &Layout, position: &usize| {
             let fits = |of: &Repository| {
-                keeps_zones(layout, of) && !of.hosts.contains(&to) && layout.has_room(to, of, MoveReason::Balance)
+                keeps_zones(layout, of)
+                    && !of.hosts.contains(&to)
+                    && !layout.is_avoided(to, of)
+                    && layout.has_room(to, of, MoveReason::Balance)
             };
             layout.repositories.get(*position).is_some_and(fits)
         };

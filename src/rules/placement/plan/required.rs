@@ -77,7 +77,7 @@ fn replacement(
     let best = fitting
         .clone()
         .filter(|place| layout.has_room(*place, repository, reason))
-        .min_by_key(|place| layout.load(*place));
+        .min_by_key(|place| (layout.has_failed(*place, repository), layout.load(*place)));
     best.map(Some).ok_or_else(|| if fitting.next().is_some() { Obstacle::NoSpace } else { Obstacle::TooFewZones })
 }
 
