@@ -114,6 +114,9 @@ pub use crate::{
 
 #[cfg(feature = "grpc")]
 pub use crate::supervisor::check_start;
+#[cfg(feature = "grpc")]
+#[doc(hidden)]
+pub use crate::supervisor::recovery::{Recovery, RecoveryError, RecoveryNote, RecoveryOptions, RecoveryReport};
 
 #[allow(deprecated, reason = "programs of the first release use it")]
 #[doc(hidden)]

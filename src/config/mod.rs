@@ -419,10 +419,11 @@ impl Config {
     }
 
     /// What is probably a mistake, although it is allowed: storages of one virtual storage with the same address may have
-    /// one copy of the data between them. Each start and reload logs this.
+    /// one copy of the data between them, and a replication factor may need more nodes than the file has. Each start and reload
+    /// logs this.
     #[must_use]
     pub fn warnings(&self) -> Vec<Problem> {
-        relations::shared_addresses(self)
+        [relations::shared_addresses(self), relations::factors_beyond_the_file(self)].concat()
     }
 
     /// All nodes, in the order of the configuration.

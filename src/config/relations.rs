@@ -22,6 +22,10 @@ pub(super) fn problems(config: &Config) -> Vec<Problem> {
     check_error_limits(config, &mut found);
     check_client_certificate(config, &mut found);
     check_virtual_storages(config, &mut found);
+    // Praefects know only the nodes in their files.
+    if config.settings.profile == Profile::Praefect {
+        found.extend(config.excessive_factors(config));
+    }
     if config.name.is_none() && config.listen.is_none() {
         found.push(Problem::new("name", "is missing: set `name` or `listen`"));
     }
@@ -46,6 +50,31 @@ pub(super) fn shared_addresses(config: &Config) -> Vec<Problem> {
         }
     }
     found
+}
+
+impl Config {
+    /// The default replication factors above the number of nodes, both in this file and `in_use`, with those of the database.
+    pub(crate) fn excessive_factors(&self, in_use: &Config) -> Vec<Problem> {
+        let mut found = Vec::new();
+        for (index, (cluster, used)) in self.virtual_storages.iter().zip(&in_use.virtual_storages).enumerate() {
+            let factor = cluster.default_replication_factor;
+            let many = cluster.nodes.len().max(used.nodes.len());
+            if factor as usize > many {
+                let what = format!(
+                    "{factor} is not allowed: it must be from 0 to {many}, the number of nodes of virtual storage {:?}",
+                    cluster.name
+                );
+                found.push(Problem::new(format!("virtual_storage[{index}].default_replication_factor"), what));
+            }
+        }
+        found
+    }
+}
+
+/// Only a start or a reload can refuse these, because it knows the nodes in the database.
+pub(super) fn factors_beyond_the_file(config: &Config) -> Vec<Problem> {
+    let what = "is above the number of nodes in the file: the others must have been added by `quorate add-node`";
+    config.excessive_factors(config).into_iter().map(|problem| Problem::new(problem.key, what)).collect()
 }
 
 /// Each value must be within its range, and one that the profile does not use must be unset.
@@ -179,14 +208,6 @@ fn check_virtual_storages(config: &Config, found: &mut Vec<Problem>) {
         if cluster.nodes.is_empty() {
             let what = format!("virtual storage {:?} has no nodes: at least one is needed", cluster.name);
             found.push(Problem::new(format!("{key}.node"), what));
-        }
-        let (factor, many) = (cluster.default_replication_factor, cluster.nodes.len());
-        if usize::try_from(factor).unwrap_or(usize::MAX) > many {
-            let what = format!(
-                "{factor} is not allowed: it must be from 0 to {many}, the number of nodes of virtual storage {:?}",
-                cluster.name
-            );
-            found.push(Problem::new(format!("{key}.default_replication_factor"), what));
         }
         let mut storages = BTreeSet::new();
         for (number, node) in cluster.nodes.iter().enumerate() {

@@ -17,7 +17,7 @@ use crate::rules::{
         Epoch, Generation,
         forgotten::{NodeRecords, RecordsQuery},
     },
-    ids::{EpochLogId, RepositoryId},
+    ids::{ClusterId, EpochLogId, RepositoryId},
 };
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -60,6 +60,7 @@ pub struct FileEpochStore {
 enum Request {
     Observe(Claim, oneshot::Sender<Result<Observed, EpochStoreError>>),
     Adopted(RepositoryId, Epoch, oneshot::Sender<Result<(), EpochStoreError>>),
+    Cluster(ClusterId, oneshot::Sender<Result<(), EpochStoreError>>),
     Write(Written, oneshot::Sender<Result<(), EpochStoreError>>),
 }
 
@@ -139,6 +140,10 @@ impl EpochStore for FileEpochStore {
         })
     }
 
+    fn change_cluster(&self, cluster: ClusterId) -> StoreAnswer<'_, bool> {
+        Box::pin(async move { self.send(|answer| Request::Cluster(cluster, answer)).await.map(|()| true) })
+    }
+
     fn latest_records(&self, query: &RecordsQuery) -> Option<NodeRecords> {
         let epochs = self.read(|table| table.latest(query.epochs_below, query.limit));
         let writes = self.writes.read().unwrap_or_else(PoisonError::into_inner);
@@ -166,7 +171,7 @@ struct Writer {
 /// The answer to a request after its batch is durable.
 enum Answer {
     Observe(Claim, oneshot::Sender<Result<Observed, EpochStoreError>>, Result<(), Observed>),
-    Adopted(oneshot::Sender<Result<(), EpochStoreError>>),
+    Logged(oneshot::Sender<Result<(), EpochStoreError>>),
     Write(oneshot::Sender<Result<(), EpochStoreError>>),
 }
 
@@ -221,11 +226,17 @@ impl Writer {
                 };
                 Answer::Observe(claim, sender, judged)
             }
+            Request::Cluster(cluster, sender) => {
+                let entry = Entry::Cluster(cluster);
+                self.staged.apply(&entry);
+                entries.push(entry);
+                Answer::Logged(sender)
+            }
             Request::Adopted(repository, epoch, sender) => {
                 let new = self.staged.judge_adopted(repository, epoch);
                 new.iter().for_each(|entry| self.staged.apply(entry));
                 entries.extend(new);
-                Answer::Adopted(sender)
+                Answer::Logged(sender)
             }
         }
     }
@@ -253,7 +264,7 @@ impl Writer {
                 let observed = judged.map_or_else(|refused| refused, |_| Observed::accepted(&self.staged, &claim));
                 let _ = sender.send(written.map(|()| observed));
             }
-            Answer::Adopted(sender) => {
+            Answer::Logged(sender) => {
                 let _ = sender.send(written);
             }
             Answer::Write(sender) => {

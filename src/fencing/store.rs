@@ -15,7 +15,7 @@ use crate::rules::{
         Epoch, Generation,
         forgotten::{NodeRecords, RecordsQuery},
     },
-    ids::{EpochLogId, RepositoryId},
+    ids::{ClusterId, EpochLogId, RepositoryId},
 };
 use futures_util::future::BoxFuture;
 use std::{io, path::PathBuf};
@@ -46,6 +46,13 @@ pub trait EpochStore: Send + Sync + 'static {
     /// store keeps none, which is the default.
     fn record_write(&self, repository: RepositoryId, generation: Generation, epoch: Epoch) -> StoreAnswer<'_, bool> {
         let _ = (repository, generation, epoch);
+        Box::pin(std::future::ready(Ok(false)))
+    }
+    /// Moves the node to another cluster, with all its records. Durable when this resolves. Returns `false` if the store cannot, which
+    /// is the default.
+    #[doc(hidden)]
+    fn change_cluster(&self, cluster: ClusterId) -> StoreAnswer<'_, bool> {
+        let _ = cluster;
         Box::pin(std::future::ready(Ok(false)))
     }
     /// The latest records, latest first. `None` if the store does not keep their order, which is the default.

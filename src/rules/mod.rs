@@ -16,6 +16,7 @@
 //! | [`cache`] | what is cached and for how long |
 //! | [`inspection`] | what operators see: availability, forecasts, summaries of changes |
 //! | [`labels`] | the names that operators give to the cluster and its zones |
+//! | `recovery` | which records a lost database had, by what sidecars have stored |
 //! | `replication` | when replicas that need data are searched for and brought up to date |
 //! | `sidecar` | what supervisors and routers tell sidecars, and who takes over when one hands over |
 //! | [`epoch`] | whether the database is stale, and whether a node has lost data |
@@ -39,6 +40,8 @@ pub mod inspection;
 pub mod labels;
 pub mod placement;
 pub mod quorum;
+#[doc(hidden)]
+pub mod recovery;
 #[doc(hidden)]
 pub mod replication;
 pub mod settings;

@@ -18,6 +18,8 @@ mod new_replicas;
 mod open;
 mod placement;
 mod primaries;
+#[cfg(feature = "grpc")]
+pub(crate) mod recovery;
 mod reload;
 mod removal;
 mod replication;

@@ -109,6 +109,7 @@ impl<C: Clone + Send + Sync + 'static> Inner<C> {
             return Err(super::ended_error(end));
         }
         let current = Arc::clone(&self.config.borrow());
+        let is_new_file = file.is_some();
         let file = file.map_or_else(|| Arc::clone(&parts.file), Arc::new);
         let stored_nodes = stored_nodes.unwrap_or_else(|| parts.stored_nodes.clone());
         let compare = move || {
@@ -116,6 +117,9 @@ impl<C: Clone + Send + Sync + 'static> Inner<C> {
             (current.not_live(&config), changed_nodes(&current, &config), config, (file, stored_nodes))
         };
         let (mut problems, changed, config, sources) = on_another_thread(compare).await?;
+        if is_new_file {
+            problems.extend(sources.0.excessive_factors(&config));
+        }
         problems.extend(heartbeat_problem(config.heartbeat, &self.shared.settings.borrow().settings));
         let changed = changed.iter().map(|(node, config)| (node.clone(), config));
         let opened = match nodes::open(self.transport.as_ref(), changed) {

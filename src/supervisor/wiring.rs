@@ -75,6 +75,10 @@ pub(super) fn start_actors<T: Transport>(
 ) -> Result<Supervisor<T::Connection>, Error> {
     let stored_nodes = records.nodes.clone();
     let config = file.with_nodes(&stored_nodes);
+    let problems = file.excessive_factors(&config);
+    if !problems.is_empty() {
+        return Err(ConfigError { problems }.into());
+    }
     let file = Arc::new(file);
     let opened = nodes::open(&ports.transport, config.nodes())?;
     let meter = ports.meter;

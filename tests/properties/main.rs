@@ -13,6 +13,7 @@ mod histories;
 mod penalty;
 mod placement;
 mod planted;
+mod recovery;
 mod round_trips;
 mod scene;
 mod shard;

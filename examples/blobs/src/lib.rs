@@ -22,7 +22,7 @@ use proto::{
     blobs_client::BlobsClient,
     blobs_server::{self, BlobsServer},
 };
-use store::Store;
+pub use store::Store;
 
 #[tonic::async_trait]
 impl ReplicaData for Store {

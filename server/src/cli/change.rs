@@ -171,8 +171,13 @@ pub(crate) async fn confirm(plan: &str, details: &[String], client: &Client) -> 
     let status: Answer<FullStatus> = decode(&client.get("status").await?)?;
     let cluster = status.data.cluster.map(|name| format!("{}: ", plain(&name))).unwrap_or_default();
     let details: String = details.iter().map(|line| format!("  {}\n", plain(line))).collect();
+    ask_to_continue(&format!("{details}{cluster}{}", plain(plan)))
+}
+
+/// Fails unless the operator at the terminal agrees.
+pub(crate) fn ask_to_continue(plan: &str) -> Result<(), Trouble> {
     let mut answer = String::new();
-    let asked = write!(std::io::stderr(), "{details}{cluster}{} Continue? [y/N] ", plain(plan));
+    let asked = write!(std::io::stderr(), "{plan} Continue? [y/N] ");
     let read = asked.and_then(|()| std::io::stdin().read_line(&mut answer));
     if read.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
         return Ok(());

@@ -25,6 +25,7 @@ mod pause;
 mod primary;
 mod priority;
 mod rebalance;
+mod recover;
 #[cfg(test)]
 mod released;
 mod remove_node;
@@ -133,6 +134,7 @@ commands! {
     replication_factor => ReplicationFactor,
     accept_dataloss => AcceptDataloss,
     repair => Repair,
+    recover => Recover,
     settings => Settings,
     remove_supervisor => RemoveSupervisor,
     self => Repo,

@@ -39,7 +39,7 @@ pub(crate) struct Settings {
     pub(super) log: LogFormat,
     pub(super) token: Vec<Token>,
     /// `None`: there is no router.
-    pub(super) router: Option<RouterOptions>,
+    pub(crate) router: Option<RouterOptions>,
     pub(super) copier: CopierSettings,
 }
 

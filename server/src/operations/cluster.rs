@@ -60,8 +60,19 @@ pub(super) fn clear_penalty<C: Clone + Send + Sync + 'static>(
     }))
 }
 
-pub(super) fn repair<C: Clone + Send + Sync + 'static>(context: Context<C>) -> Prepared {
+pub(super) async fn repair<C: Clone + Send + Sync + 'static>(context: Context<C>) -> Result<Prepared, Refusal> {
     let stale = context.supervisor.stale_database().map(|stale| stale.to_string());
+    // A single wrong address must not stand in the way of a stale database.
+    if stale.is_none() {
+        let supervisors = context.supervisor.cluster_status().await.into_iter().flat_map(|status| status.supervisors);
+        let mut votes = supervisors.filter(|supervisor| supervisor.is_live).flat_map(|supervisor| supervisor.votes);
+        if let Some((node, _)) = votes.find(|(_, vote)| vote.reason.as_deref() == Some("foreign_fence")) {
+            return Err(Refusal::conflict(format!(
+                "{node} belongs to another cluster, which a new era does not change. Check its address and `database.url`. \
+                 If the database was lost, restore its backup or run `quorate recover`"
+            )));
+        }
+    }
     let text = match &stale {
         Some(why) => format!(
             "The database is an older backup: {why}. It is used from now on, and what only newer backups have is given up."
@@ -69,11 +80,11 @@ pub(super) fn repair<C: Clone + Send + Sync + 'static>(context: Context<C>) -> P
         None => "The database is not known to be stale. A new era does no harm, and is needed only after a restore."
             .to_owned(),
     };
-    Prepared::new(text, stale, async move {
+    Ok(Prepared::new(text, stale, async move {
         let why = format!("{}: {}", context.actor, context.reason);
         let era = context.supervisor.repair(&why).await?;
         Ok(done(format!("Era {} has begun. Primaries are elected and writes acknowledged.", era.0), era.0.to_string()))
-    })
+    }))
 }
 
 /// The name of the cluster and the preferred zone are set like settings.

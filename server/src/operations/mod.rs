@@ -63,7 +63,7 @@ impl Request for OperationRequest {
             Operation::ClearPenalty { node, virtual_storage } => {
                 cluster::clear_penalty(context, &node, virtual_storage.as_deref())
             }
-            Operation::Repair => Ok(cluster::repair(context)),
+            Operation::Repair => cluster::repair(context).await,
             Operation::Settings { set } => cluster::settings(context, set).await,
             Operation::RemoveSupervisor { name } => cluster::remove_supervisor(context, &name).await,
             Operation::ReplicationFactor { repository, factor } => {

@@ -69,6 +69,7 @@ fn load(store: &Store, paths: Vec<String>) -> io::Result<Vec<Holding>> {
             is_certain: stored.durable.doubt.is_none() && !stored.has_intent,
             claim: stored.durable.fence,
             has_size: false,
+            predates_recovery: false,
         })
     };
     paths.into_iter().map(holding).collect()
@@ -85,6 +86,8 @@ pub(super) async fn find(node: &Node, query: HoldingsQuery) -> io::Result<Vec<Ho
             let is_fresh = node.meter.sized.refresh(&*node.meter.snapshots).await;
             let mut holdings = shared.blocking(move |store| load(store, paths)).await?;
             for held in &mut holdings {
+                held.predates_recovery =
+                    held.claim.as_ref().is_some_and(|claim| node.membership.identity.predates_recovery(claim.epoch));
                 // An earlier listing may have data that this sidecar has deleted since.
                 held.has_size = (is_fresh || held.claim.is_none()) && node.meter.sized.contains(&held.path);
             }
@@ -178,7 +181,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let sidecar = open(directory.path());
         let paths = HoldingsQuery::Paths(["new", "old", "empty"].map(str::to_owned).into());
-        let old = [Holding { path: "old".to_owned(), claim: None, position: None, is_certain: true, has_size: true }];
+        let old = [Holding {
+            path: "old".to_owned(),
+            claim: None,
+            position: None,
+            is_certain: true,
+            has_size: true,
+            predates_recovery: false,
+        }];
         let began = Instant::now();
         for query in std::iter::repeat_n(paths, 100).chain([HoldingsQuery::Unlogged]) {
             assert_eq!(find(&sidecar.node, query).await.unwrap(), old);

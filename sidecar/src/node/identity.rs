@@ -15,7 +15,8 @@ use quorate::{
         backoff::Backoff,
         epoch::Epoch,
         ids::{ClusterId, EpochLogId, Storage},
-        sidecar::{Details, Lineage, Responder, Roster, Sightings, Stamp},
+        recovery::Seal,
+        sidecar::{Details, Lineage, Responder, Roster, Sightings, Stamp, ToSidecar},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,7 @@ const TICK: Duration = Duration::from_millis(500);
 const RECLAIM: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 const DISPLACED: &str =
     "another process has run under its name: stop one of them, and give all supervisors the same address";
+pub(super) const FENCED: &str = "`quorate recover` has fenced it, and must run to its end";
 
 pub(super) struct Identity {
     pub(super) responder: Responder,
@@ -57,6 +59,11 @@ struct State {
     log: EpochLogId,
     roster: Roster,
     highest: Option<Epoch>,
+    /// As a supervisor has last named them.
+    addresses: BTreeMap<Storage, String>,
+    seal: Option<Seal>,
+    /// The last heartbeat of a supervisor that reaches its database.
+    watched_at: Option<Instant>,
     displacement: Option<Displacement>,
     reclaim: Backoff,
     /// Cancelled by a displacement.
@@ -85,6 +92,15 @@ fn unix_millis() -> u64 {
 }
 
 impl State {
+    fn is_fenced(&self) -> bool {
+        self.seal.as_ref().is_some_and(|seal| !seal.is_released)
+    }
+
+    fn close_connections(&mut self) {
+        self.streams.clear();
+        std::mem::take(&mut self.connections).cancel();
+    }
+
     fn seen(&self, name: &Storage) -> Sightings {
         self.roster.0.get(name).cloned().unwrap_or_default()
     }
@@ -122,11 +138,15 @@ impl Identity {
             lineage,
             roster: Roster::default(),
             highest: None,
+            addresses: files.memory.addresses.clone(),
+            seal: files.read_seal()?,
+            watched_at: None,
             displacement: None,
             reclaim: RECLAIM,
             connections: CancellationToken::new(),
             streams: BTreeMap::new(),
         };
+        health.set(Cause::Membership, state.is_fenced().then(|| FENCED.to_owned()));
         Ok(Self {
             responder: Responder { storage: name, instance: random() },
             disk,
@@ -154,6 +174,9 @@ impl Identity {
     pub(super) fn holder(&self) -> Result<Stamp, &'static str> {
         if self.state().displacement.is_some() {
             return Err(DISPLACED);
+        }
+        if self.is_fenced() {
+            return Err(FENCED);
         }
         self.stamp.borrow().ok_or(NO_SUPERVISOR)
     }
@@ -191,9 +214,54 @@ impl Identity {
 
     /// A supervisor that knows the current addresses watches this process.
     pub(super) fn note_watched(&self) {
+        self.state().watched_at = Some(Instant::now());
         if let Some(displacement) = &mut self.state().displacement {
             displacement.may_fork |= Instant::now() >= displacement.until;
         }
+    }
+
+    pub(super) fn is_watched(&self) -> bool {
+        self.state().watched_at.is_some_and(|heard| heard.elapsed() < ToSidecar::SILENCE_MAX)
+    }
+
+    pub(super) fn note_addresses(&self, addresses: &BTreeMap<Storage, String>) {
+        self.state().addresses.clone_from(addresses);
+    }
+
+    /// All sidecars that it has heard of, also before its restart.
+    pub(super) async fn peers(&self) -> BTreeMap<Storage, Option<String>> {
+        let files = self.files.lock().await;
+        let state = self.state();
+        let names = files.memory.nodes.iter().chain(state.roster.0.keys()).chain(state.addresses.keys());
+        names.map(|name| (name.clone(), state.addresses.get(name).cloned())).collect()
+    }
+
+    pub(super) fn seal(&self) -> Option<Seal> {
+        self.state().seal.clone()
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.state().is_fenced()
+    }
+
+    /// Whether a lost database has issued this epoch.
+    pub(super) fn predates_recovery(&self, epoch: Epoch) -> bool {
+        self.state().seal.as_ref().is_some_and(|seal| epoch.era() < seal.era)
+    }
+
+    /// Fences or releases the node. Fencing closes all connections, so that no call in progress is confirmed any more.
+    pub(super) async fn store_seal(&self, seal: Seal) -> io::Result<()> {
+        let mut files = Arc::clone(&self.files).lock_owned().await;
+        let (seal, _files) = elsewhere(move || files.write_seal(&seal).map(|()| (seal, files))).await??;
+
+        let mut state = self.state();
+        if !seal.is_released && !state.is_fenced() {
+            state.close_connections();
+        }
+        self.health.set(Cause::Membership, (!seal.is_released).then(|| FENCED.to_owned()));
+        state.seal = Some(seal);
+        state.highest = None;
+        Ok(())
     }
 
     /// Takes in what others have seen, and ends the streams of processes that have lost their names.
@@ -214,8 +282,7 @@ impl Identity {
         let Some(rival) = state.lineage.lacks(&state.seen(&self.responder.storage)) else { return };
         let until = Instant::now() + state.reclaim.pause();
         state.displacement = Some(Displacement { until, may_fork: rival < own });
-        state.streams.clear();
-        std::mem::take(&mut state.connections).cancel();
+        state.close_connections();
         self.health.set(Cause::Displacement, Some(DISPLACED.to_owned()));
         self.hurry.notify_one();
     }
@@ -240,7 +307,10 @@ impl Identity {
             ));
         }
         let state = &mut *self.state();
-        if state.displacement.is_some() || introduction.is_some_and(|other| !state.seen(peer).is_holder(other.stamp)) {
+        if state.displacement.is_some()
+            || state.is_fenced()
+            || introduction.is_some_and(|other| !state.seen(peer).is_holder(other.stamp))
+        {
             return None;
         }
         Some(state.streams.entry(peer.clone()).or_insert_with(|| state.connections.child_token()).child_token())
@@ -271,7 +341,15 @@ impl Identity {
                 next.tick();
             }
             let nodes = state.roster.0.keys().cloned().collect();
-            (next, ClusterMemory { cluster: files.memory.cluster.clone(), highest: state.highest, nodes })
+            (
+                next,
+                ClusterMemory {
+                    cluster: files.memory.cluster.clone(),
+                    highest: state.highest,
+                    nodes,
+                    addresses: state.addresses.clone(),
+                },
+            )
         };
 
         let written = elsewhere(move || {

@@ -1,18 +1,20 @@
-//! The two files of [`Identity`](super::identity::Identity). Each is CBOR after its checksum. Every function blocks.
+//! The files of [`Identity`](super::identity::Identity). Each is CBOR after its checksum. Every function blocks.
 //!
 //! | file | contents | written |
 //! |---|---|---|
 //! | `lineage` | [`Lineage`] | twice a second, in place: one sector is written atomically, and needs no free space |
 //! | `cluster` | [`ClusterMemory`] | when it changes |
+//! | `recovery` | [`Seal`] | when `quorate recover` fences and releases the node |
 
 use quorate::rules::{
     epoch::Epoch,
     ids::{ClusterId, Storage},
+    recovery::Seal,
     sidecar::Lineage,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Write as _},
     os::unix::fs::FileExt as _,
@@ -22,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const LINEAGE: &str = "lineage";
 const CLUSTER: &str = "cluster";
+const RECOVERY: &str = "recovery";
 const SECTOR: usize = 512;
 
 /// What shows that a database was restored, even while the nodes with the forgotten data are down.
@@ -32,6 +35,9 @@ pub(super) struct ClusterMemory {
     pub(super) highest: Option<Epoch>,
     /// All sidecars of the virtual storage.
     pub(super) nodes: BTreeSet<Storage>,
+    /// Those of the present nodes, by which a recovery finds the ones that only the lost database had.
+    #[serde(default)]
+    pub(super) addresses: BTreeMap<Storage, String>,
 }
 
 pub(super) struct Files {
@@ -82,6 +88,16 @@ impl Files {
         }
         self.lineage = Some(self.replace(LINEAGE, &bytes)?);
         Ok(())
+    }
+
+    pub(super) fn read_seal(&self) -> io::Result<Option<Seal>> {
+        read(&self.directory.join(RECOVERY))
+    }
+
+    pub(super) fn write_seal(&mut self, seal: &Seal) -> io::Result<()> {
+        // The nodes are the same in the new cluster, and those that are down must not be forgotten.
+        self.replace(RECOVERY, &encode(seal)?)?;
+        self.write_memory(ClusterMemory { cluster: Some(seal.cluster.clone()), highest: None, ..self.memory.clone() })
     }
 
     pub(super) fn write_memory(&mut self, memory: ClusterMemory) -> io::Result<()> {

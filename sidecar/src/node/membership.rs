@@ -2,7 +2,7 @@
 
 use super::{
     health::{Cause, Health},
-    identity::Identity,
+    identity::{FENCED, Identity},
 };
 use crate::{Epochs, disk, protocol::Claim};
 use futures_util::future::BoxFuture;
@@ -11,7 +11,8 @@ use quorate::{
     fencing::{self, EpochRecord, EpochStore, FenceReport, FileEpochStore, Observed, StoreAnswer},
     rules::{
         epoch::{Epoch, Generation, NodeRecords, RecordsQuery},
-        ids::{EpochLogId, RepositoryId, Storage},
+        ids::{ClusterId, EpochLogId, RepositoryId, Storage},
+        recovery::{NodeAccount, RecoveryCall, RecoveryStep, Seal},
         sidecar::{Hello, LOG_PREFIX, Roster},
     },
     transport::NodeAddress,
@@ -99,12 +100,16 @@ impl Membership {
         if checked.is_ok() {
             self.learn(hello);
         }
-        self.health.set(Cause::Membership, checked.clone().err().filter(|_| self.hello.borrow().is_none()));
+        // A supervisor of a lost database must not keep the node from those of the new one.
+        if self.identity.seal().is_none_or(|seal| seal.is_released && seal.cluster == hello.cluster) {
+            self.health.set(Cause::Membership, checked.clone().err().filter(|_| self.hello.borrow().is_none()));
+        }
         checked
     }
 
     /// Takes the addresses of a supervisor that was accepted. Others stay: it may not have heard yet that a node was added.
     pub(super) fn learn(&self, hello: &Hello) {
+        self.identity.note_addresses(&hello.addresses);
         self.hello
             .send_modify(|known| known.get_or_insert_with(|| hello.clone()).addresses.extend(hello.addresses.clone()));
     }
@@ -113,12 +118,72 @@ impl Membership {
         if hello.storage != self.name {
             return Err(format!("its name is {}, and supervisors expect {} at its address", self.name, hello.storage));
         }
-        let known = self.hello.borrow().as_ref().map(|known| known.cluster.clone());
-        if let Some(own) = self.epochs.report().cluster.or(known).filter(|own| *own != hello.cluster) {
+        if self.identity.is_fenced() {
+            return Err(FENCED.to_owned());
+        }
+        if let Some(own) = self.cluster().filter(|own| *own != hello.cluster) {
             return Err(format!("it belongs to cluster {own}, and the supervisor to {}", hello.cluster));
         }
         let (file, wanted) = (file.to_owned(), hello.virtual_storage.to_string());
         elsewhere(move || bind(&file, &wanted)).await.map_err(|error| error.to_string())?
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.epochs.report().cluster.or_else(|| self.hello.borrow().as_ref().map(|known| known.cluster.clone()))
+    }
+
+    /// Without what only the engine knows.
+    pub(super) async fn account(&self) -> NodeAccount {
+        NodeAccount {
+            peers: self.identity.peers().await,
+            cluster: self.cluster(),
+            seal: self.identity.seal(),
+            log: self.log(),
+            highest: self.epochs.report().highest,
+            has_lost_log: false,
+            is_supervised: self.identity.is_watched(),
+        }
+    }
+
+    /// Checks that a recovery means this node, and fences or releases it.
+    pub(super) async fn recover(&self, RecoveryCall { node, cluster, step }: &RecoveryCall) -> io::Result<()> {
+        // No supervisor joins meanwhile.
+        let locked = self.virtual_storage.lock().await;
+        let file = locked.clone();
+        let bound =
+            elsewhere(move || if file.exists() { fs::read_to_string(file) } else { Ok(String::new()) }).await??;
+        if node.storage != self.name || !["", node.virtual_storage.as_str()].contains(&bound.as_str()) {
+            return Err(io::Error::other(format!("the sidecar at its address is {} of {bound:?}", self.name)));
+        }
+
+        let account = self.account().await;
+        match *step {
+            RecoveryStep::Read => Ok(()),
+            _ if account.serves(cluster) => Ok(()),
+            RecoveryStep::Fence(_) if account.is_supervised && !self.identity.is_fenced() => {
+                Err(io::Error::other("a supervisor with a working database watches it"))
+            }
+            RecoveryStep::Fence(era) => {
+                let was_empty = account.highest.is_none();
+                let seal =
+                    Seal { cluster: cluster.clone(), former: account.clusters(), era, was_empty, is_released: false };
+                self.identity.store_seal(seal).await?;
+                if !self.epochs.store.change_cluster(cluster.clone()).await.map_err(io::Error::other)? {
+                    return Err(io::Error::other("its epoch store cannot change its cluster"));
+                }
+                self.hello.send_modify(|known| {
+                    if let Some(hello) = known {
+                        hello.cluster = cluster.clone();
+                    }
+                });
+                Ok(())
+            }
+            RecoveryStep::Release(era) => {
+                let seal = account.seal_of(cluster).filter(|_| account.cluster.as_ref() == Some(cluster));
+                let seal = seal.ok_or_else(|| io::Error::other("it is not fenced for this database"))?;
+                self.identity.store_seal(Seal { era, is_released: true, ..seal.clone() }).await
+            }
+        }
     }
 
     fn joined<T>(&self, read: impl FnOnce(&Hello) -> Result<T, String>) -> Result<T, String> {

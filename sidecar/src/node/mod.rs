@@ -9,6 +9,7 @@
 //! | `membership` | which node of which cluster this is, and its epoch log |
 //! | `identity`, `identity_files` | which process holds each node's name |
 //! | `holdings` | what the node has at a path |
+//! | `recovery` | the calls of `quorate recover` |
 //! | `health` | whether the node serves |
 //! | `usage` | how full the node is |
 //! | `upstream` | connections to a service in another process |
@@ -26,6 +27,7 @@ mod identity_files;
 mod identity_tests;
 mod membership;
 mod peers;
+mod recovery;
 mod upstream;
 mod usage;
 
@@ -52,6 +54,7 @@ use quorate::{
     node::require_token,
     rules::{
         ids::Storage,
+        recovery::RecoveryCall,
         sidecar::{BackupCall, RESPONDER_KEY, ToSidecar},
     },
     transport::{
@@ -207,7 +210,9 @@ impl Sidecar {
         let snapshots = snapshots.unwrap_or_else(|| Arc::new(Methods::new(own.clone())));
         let membership = Arc::new(Membership::open(name.clone(), &directory, epochs, Arc::clone(&health))?);
         let fence = FenceLayer::new(name.clone(), membership.store());
-        let fence = [ToSidecar::METHOD, BackupCall::METHOD, peers::METHOD].into_iter().fold(fence, FenceLayer::exempt);
+        let fence = [ToSidecar::METHOD, BackupCall::METHOD, RecoveryCall::METHOD, peers::METHOD]
+            .into_iter()
+            .fold(fence, FenceLayer::exempt);
         let fence = token.iter().fold(fence, require_token);
         let ((supervisors, requests), suspicious) = (mpsc::channel(REQUESTS_MAX), Arc::clone(&health));
         let service = plain.clone().map_err(move |error| {
@@ -342,6 +347,8 @@ async fn respond(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBo
         control::accept(node, request).await
     } else if method == BackupCall::METHOD {
         backup::accept(node, request).await
+    } else if method == RecoveryCall::METHOD {
+        recovery::accept(node, request).await
     } else if method == peers::METHOD {
         peers::accept(node, request).await
     } else if method.starts_with("/grpc.health.v1.Health/") {

@@ -82,7 +82,7 @@ fn clusters() -> Vec<Row> {
         ),
         (
             "a default replication factor which is higher than the number of storages",
-            vec![NAME, DATABASE, CLUSTER, "default_replication_factor = 2\n", NODE],
+            vec!["profile = \"praefect\"\n", NAME, DATABASE, CLUSTER, "default_replication_factor = 2\n", NODE],
             &[(
                 "virtual_storage[0].default_replication_factor",
                 "2 is not allowed: it must be from 0 to 1, the number of nodes of virtual storage \"v\"",

@@ -38,6 +38,9 @@ pub struct Holding {
     pub is_certain: bool,
     /// Whether the service reports a size for it.
     pub has_size: bool,
+    /// Whether its claim is that of a lost database.
+    #[serde(default)]
+    pub predates_recovery: bool,
 }
 
 impl Holding {
@@ -164,8 +167,11 @@ pub fn first_replicas(
     let epoch = holders.first().filter(|_| !latest.is_empty()).and_then(|(_, held)| held.epoch());
     let is_forgotten = epoch > removed_at && epoch.is_some_and(|epoch| epoch.era() < era);
 
+    // A recovery has left it without a record, because the longest log may not have the latest data.
+    let is_ambiguous = is_forgotten && holders.first().is_some_and(|(_, held)| held.predates_recovery);
+
     if new.is_named {
-        if is_forgotten && !may_be_erased {
+        if is_forgotten && !may_be_erased && !is_ambiguous {
             let named: Vec<Storage> = clean.into_iter().filter(|storage| latest.contains(storage)).collect();
             return if named.is_empty() { Err(CreationRefusal::LaterData(latest)) } else { Ok(named) };
         }
@@ -175,7 +181,7 @@ pub fn first_replicas(
     if may_be_erased {
         return Err(CreationRefusal::MaybeErased(latest));
     }
-    if !latest.is_empty() && holders.iter().all(|(_, held)| held.claim.is_some()) {
+    if !latest.is_empty() && !is_ambiguous && holders.iter().all(|(_, held)| held.claim.is_some()) {
         return Ok(if is_forgotten { with_runner_up(latest, &holders, new.replicas.len()) } else { latest });
     }
 
@@ -226,11 +232,19 @@ mod tests {
     fn node(description: &str) -> NodeData {
         let epoch: Epoch = "1.5".parse().unwrap();
         let claim = Claim { repository: RepositoryId(7), epoch, primary: storages("1").pop() };
-        let mut held = Holding { path: "p".to_owned(), claim: None, position: None, is_certain: true, has_size: false };
+        let mut held = Holding {
+            path: "p".to_owned(),
+            claim: None,
+            position: None,
+            is_certain: true,
+            has_size: false,
+            predates_recovery: false,
+        };
         let mut inventory = Inventory { era: Some(Era(2)), ..Inventory::default() };
         for word in description.split('+') {
             match word {
                 "empty" | "down" => {}
+                "left" => held.predates_recovery = true,
                 "size" => held.has_size = true,
                 "erased" => held.claim = Some(Claim { epoch: epoch.next().unwrap(), primary: None, ..claim.clone() }),
                 "removed" => held.claim = Some(Claim { primary: None, ..claim.clone() }),
@@ -266,6 +280,8 @@ mod tests {
             ("empty size empty", "123", false, Err(UnknownData(storages("2")))),
             ("empty size 4", "123", false, Err(UnknownData(storages("32")))),
             ("empty size empty", "1", true, Ok("1")),
+            ("empty 3+left 4+left", "123", false, Err(UnknownData(storages("32")))),
+            ("empty 3+left 4+left", "2", true, Ok("2")),
             ("size size size", "123", false, Ok("123")),
             ("erased erased 4+returned", "123", false, Ok("12")),
             ("erased erased 4+returned", "3", false, Ok("1")),

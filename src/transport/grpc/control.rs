@@ -1,7 +1,10 @@
 //! The supervisor's end of its streams to a sidecar.
 
-use super::{BytesCodec, Connection, codec};
-use crate::rules::sidecar::{BackupCall, ToSidecar};
+use super::{BytesCodec, Connection, GrpcTransport, NodeChannel, codec};
+use crate::rules::{
+    recovery::{RecoveryCall, RecoveryReply},
+    sidecar::{BackupCall, ToSidecar},
+};
 use futures_util::{
     Stream, StreamExt as _, TryFutureExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
@@ -15,14 +18,10 @@ use std::{
 };
 use tonic::{Request, Status};
 
-pub(super) fn open<Sent: Serialize + 'static, Received: DeserializeOwned>(
+pub(super) fn open<Sent: Serialize + 'static, Received: DeserializeOwned + 'static>(
     connection: Connection,
     messages: BoxStream<'static, Sent>,
 ) -> BoxStream<'static, Result<Received, String>> {
-    let decoded = |message: Result<Bytes, String>| {
-        serde_json::from_slice(&message?)
-            .map_err(|error| format!("it has another version than this supervisor: {error}"))
-    };
     call(connection, ToSidecar::METHOD, messages.map(|message| json(&message)).boxed()).map(decoded).boxed()
 }
 
@@ -32,6 +31,20 @@ pub(super) fn backup(
     chunks: BoxStream<'static, Vec<u8>>,
 ) -> BoxStream<'static, Result<Vec<u8>, String>> {
     call(connection, BackupCall::METHOD, stream::iter([json(first)]).chain(chunks).boxed()).map_ok(Vec::from).boxed()
+}
+
+impl GrpcTransport {
+    pub(crate) fn recover(
+        channel: &NodeChannel,
+        request: &RecoveryCall,
+    ) -> BoxStream<'static, Result<RecoveryReply, String>> {
+        let connection = channel.get_ref().clone().surviving();
+        call(connection, RecoveryCall::METHOD, stream::iter([json(request)]).boxed()).map(decoded).boxed()
+    }
+}
+
+fn decoded<Received: DeserializeOwned>(message: Result<Bytes, String>) -> Result<Received, String> {
+    serde_json::from_slice(&message?).map_err(|error| format!("it has another version than this supervisor: {error}"))
 }
 
 /// Cannot fail: all keys are text.
