@@ -107,7 +107,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Storage node {{ $labels.storage }} rejects {{ $value }} supervisors: wrong token, certificate or cluster."
+          summary: "Storage node {{ $labels.storage }} rejects {{ $value }} supervisors: wrong token, certificate, clock or cluster."
           description: "See which and why: `quorate node {{ $labels.storage }}`."
 
       - alert: QuorateReplicasLost
@@ -223,6 +223,23 @@ groups:
         annotations:
           summary: "Database operations of supervisor {{ $labels.instance }} fail."
           description: "Test the database from there: `quorate check`."
+
+      - alert: QuorateCertificateExpires
+        expr: min by (job, instance, setting) (quorate_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.setting }} of supervisor {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          description: "Renew the file. If you have, the log says why it is not used: `journalctl --unit quorate --grep credentials`."
+
+      # A sidecar whose certificate has expired cannot report any more.
+      - alert: QuorateSidecarCertificateExpires
+        expr: |
+          max by (job, virtual_storage, storage, setting) (last_over_time(quorate_sidecar_certificate_expiry_timestamp_seconds[1h]))
+            - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.setting }} of sidecar {{ $labels.storage }} expires in {{ $value | humanizeDuration }}."
+          description: "Renew the file. If you have, the log says why it is not used: `journalctl --unit quorate-sidecar --grep credentials`."
 
       - alert: QuorateActorRestarted
         expr: |

@@ -139,3 +139,17 @@ tests:
           - {labels: '{alertname="QuorateReplicasLag",job="bad"}', value: 1}
           - {labels: '{alertname="QuorateMovesStuck",job="bad"}', value: 1}
           - {labels: '{alertname="QuorateReplicasUnplaced",job="bad"}', value: 1}
+
+  - name: a certificate alerts 14 days before its end, until it is renewed
+    interval: 1m
+    input_series:
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="bad",instance="s1",setting="health.tls_cert"}', values: 1200000x20}
+      - {series: 'quorate_certificate_expiry_timestamp_seconds{job="good",instance="s1",setting="health.tls_cert"}', values: 1220000x20}
+      - {series: 'quorate_sidecar_certificate_expiry_timestamp_seconds{job="bad",instance="s1",storage="g1"}', values: 300x5 stale}
+      - {series: 'quorate_sidecar_certificate_expiry_timestamp_seconds{job="good",instance="s1",storage="g1"}', values: 900x5 9000000x15}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing",job!=""})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="QuorateCertificateExpires",job="bad"}', value: 1}
+          - {labels: '{alertname="QuorateSidecarCertificateExpires",job="bad"}', value: 1}

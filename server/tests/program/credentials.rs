@@ -246,7 +246,8 @@ fn the_printed_commands_start_a_cluster_whose_credentials_rotate_without_a_faile
     let (command, mut sidecar) = site.processes.lock().unwrap().pop_last().unwrap();
     kill_process(Pid::from_child(&sidecar.0), Signal::TERM).unwrap();
     sidecar.0.wait().unwrap();
-    site.spawn(&command);
+    site.spawn(&command.replacen("quorate sidecar", &format!("{} sidecar --join", site.cli), 1));
+    until("--join trusts --ca", || site.sh("cat log").contains("the node is in the cluster"));
     site.until_shown("status", "nodes 3 of 3 healthy");
     site.add_tenant("after");
     until("the metrics show the renewal", || {

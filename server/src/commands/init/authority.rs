@@ -20,7 +20,7 @@ impl Authority {
         let mut params = params(&format!("quorate CA {}", uuid::Uuid::new_v4().simple()), Vec::new(), CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        CertifiedIssuer::self_signed(params, KeyPair::generate()?).map(Self)
+        CertifiedIssuer::self_signed(params, new_key()?).map(Self)
     }
 
     pub(super) fn own_files(&self) -> Files {
@@ -37,11 +37,16 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.extended_key_usages.extend(host.map(|_| ExtendedKeyUsagePurpose::ServerAuth));
 
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &self.0)?;
         let files = [("ca.pem", self.0.pem()), ("tls.pem", certificate.pem()), ("tls.key", key.serialize_pem())];
         Ok(files.map(|(name, content)| (name.to_owned(), content)).into())
     }
+}
+
+/// P-256, which every gRPC library supports.
+fn new_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 fn params(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams, Error> {
