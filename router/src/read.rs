@@ -15,7 +15,10 @@ use crate::{
 use futures_util::future::{BoxFuture, OptionFuture};
 use http::HeaderMap;
 use quorate::rules::health::error_tracker::Traffic;
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+};
 use tonic::{Code, Status, body::Body};
 
 /// Where a client wants to read.
@@ -42,12 +45,13 @@ impl Read {
         let mut interruption = Box::pin(self.protocols.calls.interruption(self.call.deadline, Phase::EndsReads));
         let responded = tokio::select! {
             biased;
-            responded = self.until_response() => responded,
+            responded = self.watched_response() => responded,
             why = &mut interruption => Err(why.status(false)),
         };
         match responded {
             Ok(response) => {
                 self.call.body.commit();
+                self.call.progress.note_served(&self.protocols.calls.supervisor);
                 response.pass_on(Responding { read: self, interruption }).await
             }
             Err(status) => {
@@ -55,6 +59,12 @@ impl Read {
                 status.into_http()
             }
         }
+    }
+
+    async fn watched_response(&mut self) -> Result<Response, Status> {
+        let protocols = Arc::clone(&self.protocols);
+        let progress = self.call.progress.clone();
+        progress.watch(&protocols.calls.supervisor, pin!(self.until_response())).await
     }
 
     /// Retries until a response is worth passing on.

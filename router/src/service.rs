@@ -4,6 +4,7 @@ use crate::{
     call::{
         Age, Call, Effect, Phase, Retries,
         context::{Calls, Shared},
+        progress::Progress,
         record::Record,
         replay::ReplayBody,
     },
@@ -112,7 +113,8 @@ impl Service {
         let is_idempotent = kind == Traffic::Read || calls.options.is_idempotent(head.uri.path());
         let retries = Retries::new(calls.options.hold);
         let effect = Effect::default();
-        let call = Call { head, body, target, path, deadline, record, is_idempotent, retries, age, effect };
+        let progress = Progress::new(target.clone(), kind);
+        let call = Call { head, body, target, path, deadline, record, progress, is_idempotent, retries, age, effect };
         match kind {
             Traffic::Read => Read::new(Arc::clone(&self.protocols), call).respond().await,
             Traffic::Write => Write::new(Arc::clone(&self.protocols), call).respond().await,

@@ -14,7 +14,7 @@ use crate::{
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue};
 use quorate::rules::health::error_tracker::Traffic;
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 use tonic::{Status, body::Body};
 
 /// Has a sidecar ask its service whether it accepts the path of a new repository.
@@ -67,7 +67,7 @@ impl Write {
         let mut interruption = Box::pin(self.protocols.calls.interruption(self.call.deadline, Phase::EndsWrites));
         let responded = tokio::select! {
             biased;
-            responded = self.until_response() => responded,
+            responded = self.watched_response() => responded,
             why = &mut interruption => Err(self.interrupted(why)),
         };
         match responded {
@@ -80,6 +80,12 @@ impl Write {
                 status.into_http()
             }
         }
+    }
+
+    async fn watched_response(&mut self) -> Result<Response, Status> {
+        let protocols = Arc::clone(&self.protocols);
+        let progress = self.call.progress.clone();
+        progress.watch(&protocols.calls.supervisor, pin!(self.until_response())).await
     }
 
     /// Retries until a response is worth passing on.
@@ -140,7 +146,11 @@ impl Ending for Responding {
             (Ok(trailers), Protocol::Sidecar) => sidecar::conclude_write(trailers),
             (Ok(trailers), Protocol::Library(Some(attempt))) => {
                 let writes = &write.protocols.library_writes;
-                let concluding = writes.conclude(&mut write.call, attempt, &trailers, &response.head.headers);
+                let concluding = async {
+                    let progress = write.call.progress.clone();
+                    let concluding = writes.conclude(&mut write.call, attempt, &trailers, &response.head.headers);
+                    progress.watch(&writes.calls.supervisor, pin!(concluding)).await
+                };
                 tokio::select! {
                     biased;
                     concluded = concluding => concluded.map(|()| trailers),

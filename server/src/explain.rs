@@ -105,6 +105,7 @@ fn obstacle(found: &Assessment, state: &RepositoryState, conditions: &Conditions
         Obstacle::NoFailover => "it needs a new primary, and automatic failover is off".to_owned(),
         Obstacle::PrimaryUndecided => "the supervisors have no verdict about its primary".to_owned(),
         Obstacle::Blocked => "its primary's sidecar serves no call".to_owned(),
+        Obstacle::Stalled => "its calls wait or fail inside quorate".to_owned(),
         _ => "the database is an older backup".to_owned(),
     };
     Some(format!("No writes: {why}."))

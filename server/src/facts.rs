@@ -10,7 +10,7 @@ use quorate::{
         epoch::forgotten::DatabaseComparison,
         health::Verdict,
         ids::NodeId,
-        inspection::{ChangeSummary, StateCount},
+        inspection::{ChangeSummary, Stall, StateCount},
         labels::ClusterLabels,
         settings::Settings,
         sidecar::{Details, Report},
@@ -96,6 +96,12 @@ pub struct Facts {
     pub sidecar_details: BTreeMap<NodeId, Details>,
     /// What moves; `None` until it has been read, and where replicas do not move.
     pub placement: Option<Arc<PlacementReport>>,
+    /// Time since that was read.
+    pub placement_age: Duration,
+    /// The repositories whose calls wait or fail, the oldest first.
+    pub stalls: Vec<Stall>,
+    /// The age of the oldest part that is being read again.
+    pub superseded_age: Duration,
 }
 
 impl Facts {

@@ -88,6 +88,11 @@ fn within(virtual_storage: Option<&String>) -> String {
     virtual_storage.map(|name| format!(" --virtual-storage {}", quoted(name))).unwrap_or_default()
 }
 
+/// The database records a new epoch of the same primary as a switchover, because that is allowed while failover is paused.
+pub(crate) fn reason_of_change(recorded: Option<&str>, is_same_primary: bool) -> Option<String> {
+    recorded.map(|why| if why == "switchover" && is_same_primary { "renewed" } else { why }.to_owned())
+}
+
 /// `None`: it has not ended.
 fn stored(of: &quorate::store::Operation) -> Option<Stored> {
     serde_json::from_str(of.result.as_deref()?).ok()
@@ -107,7 +112,8 @@ pub(crate) fn record(of: &quorate::store::Operation) -> Option<OperationRecord> 
         Some(Stored::Done(report)) if !report.changes => return None,
         Some(Stored::Done(report)) => Some(report.text),
         Some(ref refused @ Stored::Refused(_, ref error)) => Some(format!("{}: {error}", outcome(refused))),
-        None => None,
+        // What supervisors do by themselves has a sentence as its result.
+        None => of.result.as_deref().and_then(|result| serde_json::from_str(result).ok()),
     };
     let asked = serde_json::from_str::<OperationRequest>(&of.request);
     Some(OperationRecord {
@@ -180,6 +186,12 @@ impl History {
 mod tests {
     use super::*;
     use serde_json::{Value, json};
+
+    #[test]
+    fn a_new_epoch_of_the_same_primary_is_no_switchover() {
+        let reasons = [true, false].map(|is_same| reason_of_change(Some("switchover"), is_same).unwrap());
+        assert_eq!(reasons, ["renewed", "switchover"]);
+    }
 
     #[test]
     fn every_operation_can_be_typed_again() {

@@ -131,8 +131,11 @@ impl Doubts {
 impl Engine {
     /// For the sidecar's report.
     pub(crate) fn details(&self) -> Details {
-        let table = self.shared.doubts.table();
         let mut details = Details::own();
+        details.stalls = self.shared.repositories.stalls(self.shared.now(), &self.shared.name);
+        details.slow_writes = self.shared.slow_writes.recent();
+
+        let table = self.shared.doubts.table();
         details.has_digest = table.has_digest;
         if let Some(Queue { entries, .. }) = table.queues.get(&CheckKind::Confirm) {
             details.doubts = sidecar::Doubts {

@@ -10,6 +10,7 @@ use crate::{
     metadata::MetadataBudget,
     options::Options,
     payload::{Body, Payload},
+    progress::SlowWrites,
     protocol::{self, Call, Claim, Input, Refusal, RequestId, Retry, Route, Write},
     read,
     repositories::Repositories,
@@ -125,6 +126,7 @@ pub(crate) struct Shared {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) epochs: Arc<dyn Epochs>,
     pub(crate) findings: Findings,
+    pub(crate) slow_writes: SlowWrites,
     pub(crate) transitions: Transitions,
     pub(crate) doubts: Doubts,
     pub(crate) is_surveyed: watch::Sender<bool>,
@@ -193,7 +195,11 @@ impl Shared {
     }
 
     pub(crate) fn call(self: &Arc<Self>, path: &str, call: Call<Payload>) -> Caller {
-        self.repositories.mailbox(self, path).call(call)
+        let mailbox = self.repositories.mailbox(self, path);
+        if let Call::Write(route, _) | Call::Read(route) = &call {
+            mailbox.progress.note_call(self.now(), route.claim.repository);
+        }
+        mailbox.call(call)
     }
 
     pub(crate) async fn logged(
@@ -273,6 +279,7 @@ impl Engine {
             network,
             epochs,
             findings: Findings::default(),
+            slow_writes: SlowWrites::default(),
             transitions: Transitions::default(),
             doubts: Doubts::default(),
             is_surveyed: watch::Sender::default(),

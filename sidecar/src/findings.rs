@@ -38,6 +38,8 @@ pub(crate) enum Kind {
     Kept,
     /// A snapshot has no digest, although the service offers them.
     Uncompared,
+    /// The service's sizes are not understood.
+    Sizes,
     Diverged,
     Importing,
     Lagging,

@@ -18,6 +18,7 @@
 //! | `checksum` | detects damage on disk and in transit |
 //! | `snapshot` | whole repositories: export, import, transfer and backups |
 //! | `findings`, `transitions` | for operators: lag, imports and divergence; the log lines of a failover |
+//! | `progress` | the repositories whose calls are stalled, and at which step |
 //! | `doubts`, `survey` | the replicas that wait for a check by their primary |
 
 #![forbid(unsafe_code)]
@@ -40,6 +41,7 @@ mod metadata;
 mod node;
 mod options;
 mod payload;
+mod progress;
 #[doc(hidden)]
 pub mod protocol;
 mod read;

@@ -3,6 +3,7 @@
 use crate::{
     engine::Error,
     payload::Payload,
+    progress::Progress,
     protocol::{self, Call, CallId, Entry, Input, Message, Refusal, SnapshotHeader, Standing},
     snapshot::Fetched,
     store::{Responses, Trim},
@@ -57,6 +58,7 @@ pub(crate) enum Notice {
 pub(crate) struct Mailbox {
     events: mpsc::UnboundedSender<Event>,
     messages: Arc<Semaphore>,
+    pub(crate) progress: Arc<Progress>,
 }
 
 /// A call in progress, which ends when this is dropped.
@@ -87,7 +89,7 @@ impl Caller {
 impl Mailbox {
     pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<Event>) {
         let (events, receiver) = mpsc::unbounded_channel();
-        (Self { events, messages: Arc::new(Semaphore::new(MESSAGES_MAX)) }, receiver)
+        (Self { events, messages: Arc::new(Semaphore::new(MESSAGES_MAX)), progress: Arc::default() }, receiver)
     }
 
     pub(crate) fn post(&self, event: Event) {

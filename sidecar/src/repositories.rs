@@ -6,7 +6,7 @@ use crate::{
     mailbox::Mailbox,
     protocol::{Input, Members, Round, Suspended},
 };
-use quorate::rules::ids::Storage;
+use quorate::rules::{ids::Storage, inspection::Stall, time::Timestamp};
 use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -72,6 +72,13 @@ impl Repositories {
     /// The repositories that have a task.
     pub(crate) fn mailboxes(&self) -> Vec<Mailbox> {
         self.table().active.values().cloned().collect()
+    }
+
+    pub(crate) fn stalls(&self, now: Timestamp, node: &Storage) -> Vec<Stall> {
+        let mut stalls =
+            self.table().active.iter().filter_map(|(path, mailbox)| mailbox.progress.stall(now, path, node)).collect();
+        Stall::keep_oldest(&mut stalls);
+        stalls
     }
 
     pub(crate) fn forget_idle(&self) {

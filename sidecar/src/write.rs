@@ -12,6 +12,7 @@ use crate::{
 use http::{Request, Response};
 use quorate::rules::sidecar::Condition;
 use std::{
+    pin::pin,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -47,14 +48,18 @@ pub(crate) async fn write(
     let fingerprint = Fingerprint { caller, request: digest };
     let request = Payload { method: method.to_owned(), fingerprint: Some(fingerprint), reservation, ..request };
 
+    let repository = route.claim.repository;
     let account = Account::of(caller, path, method);
-    let _turn = timeout(THROTTLED_MAX, shared.debts.admit(account)).await.map_err(|_| Error::Refused(Refusal::Busy))?;
+    let admitted = pin!(shared.debts.admit(account));
+    let admitted = shared.slow_writes.watch(repository, admitted);
+    let _turn = timeout(THROTTLED_MAX, admitted).await.map_err(|_| Error::Refused(Refusal::Busy))?;
     let retry = retry.map(|retry| Retry { age: retry.age.saturating_add(arrived.elapsed()), ..retry });
 
     // A retry after too many crashes is not executed, but gets its response if the request table has one.
     let is_quarantined = shared.quarantine.contains(WriteKey::of(path, &request), shared.now());
     let retry = if is_quarantined { Some(Retry { age: Duration::ZERO, crashes: u8::MAX }) } else { retry };
-    let stored = match shared.logged(path, route, id, retry, request).await {
+    let stored = match shared.slow_writes.watch(repository, pin!(shared.logged(path, route, id, retry, request))).await
+    {
         Err(Error::Refused(Refusal::OutcomeUnknown)) if is_quarantined => {
             let why = format!("a request of {method} is quarantined, because it has crashed the service twice");
             shared.findings.set(path, &shared.name, Condition::Failing(why));

@@ -35,6 +35,7 @@ mod relay;
 mod replication;
 mod shared_state;
 mod sidecars;
+mod stalls;
 mod wake;
 
 pub use cache::change_feed::{ChangeFeedListener, ChangeFeedListenerConfig};
@@ -62,6 +63,7 @@ pub(crate) use replication::{NewPrimary, ReplicationState, Replicator, Replicato
 pub use replication::{NoNodeProtocol, ReplicationEvent, ReplicationFailure, ReplicationProgress, TransferError};
 pub use shared_state::{LocalView, NodeState, SharedState};
 pub(crate) use sidecars::{ControlConfig, ControlStream, SidecarWatcher, Sidecars};
+pub(crate) use stalls::StallReporter;
 
 #[doc(hidden)]
 pub use crate::renamed::actors::*;

@@ -19,3 +19,8 @@ pub struct GetRestarts;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct StopAll;
+
+/// Makes the stall reporter store what the router observes.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(crate) struct StoreStalls;

@@ -19,6 +19,7 @@
 //! | `sidecar::{NodesChanged, Heartbeat}` | a reload, a timer | sidecar watcher, control streams | - | coalesced |
 //! | `sidecar::Received` | a sidecar | its control stream | - | not read while 256 requests run |
 //! | [`control::Leave`] | supervisor | HealthManager | once its row is removed | once |
+//! | `control::StoreStalls` | a timer | stall reporter | - | one at a time |
 //! | `control::GetRestarts` | callers | guardian | restarts by actor | mailbox |
 //!
 //! Two more messages carry the configuration of actors and are defined beside them:

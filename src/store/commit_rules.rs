@@ -165,6 +165,12 @@ impl Repository {
         {
             self.generation = Some(latest);
             self.replicas.extend(storages.into_iter().map(|storage| (storage, latest)));
+            // The next comparison would take an earlier write that is not on record for a lost one.
+            for (storage, earlier) in &forgotten.writes {
+                if let Some(known) = self.replicas.get_mut(storage).filter(|known| known.0 >= 0) {
+                    *known = (*known).max(*earlier);
+                }
+            }
         }
         let (epoch, primary) = forgotten.election.as_ref()?;
         let is_current = self.sources().contains(primary);

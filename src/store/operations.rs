@@ -5,7 +5,7 @@ use super::{
 };
 use crate::rules::{
     ids::{NodeId, SupervisorName, VirtualStorage},
-    inspection::WriteDemands,
+    inspection::{Stall, WriteDemands},
     labels::{ClusterLabels, LabelChange},
     quorum::WriteQuorum,
     time::Age,
@@ -71,6 +71,17 @@ pub trait OperationStore: Send + Sync {
     ) -> Answer<'a, bool> {
         let _ = (by, quorums);
         Box::pin(ready(Ok(false)))
+    }
+    /// Returns the stalls that were stored within [`Stall::TTL`], by supervisor. Default: none.
+    #[doc(hidden)]
+    fn router_stalls(&self) -> Answer<'_, BTreeMap<String, Vec<Stall>>> {
+        Box::pin(ready(Ok(BTreeMap::new())))
+    }
+    /// Replaces and renews the stalls of a supervisor that has a demand. Default: keeps none.
+    #[doc(hidden)]
+    fn router_stalls_set<'a>(&'a self, by: &'a SupervisorName, stalls: &'a [Stall]) -> Answer<'a, ()> {
+        let _ = (by, stalls);
+        Box::pin(ready(Ok(())))
     }
     /// Records the quorum's verdict about a node, unless it is the last recorded one; a node without a record counts as
     /// healthy. Returns whether it was recorded. Default: records nothing.

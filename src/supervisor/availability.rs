@@ -68,7 +68,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns whether a repository can be written or read, and whether it is under-replicated. Elects no primary. Errors:
     /// [`Error::RepositoryNotFound`], and those of the database.
     pub async fn repository_access(&self, target: &Target) -> Result<Assessment, Error> {
-        let state = self.repository_state(&self.repository(target).await?.facts);
+        let state = self.repository_state(&self.repository(target).await?.facts).await;
         Ok(self.conditions().await?.assess(&state))
     }
 

@@ -263,6 +263,10 @@ impl<C: Clone + Send + Sync + 'static> StartTransfer for Transfers<C> {
         }))
     }
 
+    fn replays_log(&self, replica: &ClaimedReplication) -> bool {
+        self.is_of_sidecars(replica)
+    }
+
     fn hold_writes(&self, replica: &ClaimedReplication, lasting: Duration) -> BoxFuture<'static, bool> {
         if self.is_of_sidecars(replica) {
             // Their writes raise no generation, so they need not wait.

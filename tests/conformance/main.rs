@@ -8,6 +8,7 @@ mod inventories;
 mod optional;
 mod placement;
 mod postgres;
+mod reports;
 mod schema;
 mod sqlite;
 mod stored;

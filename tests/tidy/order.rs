@@ -19,7 +19,7 @@ const ORDERS: &[(&str, &[&str])] = &[
             "refusal background certificate",
         ],
     ),
-    ("router/src/call/", &["context", PARENT, "response", "create failing nodes record replay"]),
+    ("router/src/call/", &["context", PARENT, "response", "create failing nodes progress record replay"]),
     ("router/src/library/", &["read write", "read_quorum reconcile", "attempt"]),
     ("router/src/sidecar/", &["routes"]),
     (
@@ -55,7 +55,7 @@ const ORDERS: &[(&str, &[&str])] = &[
         "server/src/operations/",
         &["cluster", "zones", "drain", "jobs placement primaries removal repositories sidecars", "requests"],
     ),
-    ("server/src/overview/", &["status", "copies placement repositories", "nodes sidecars", "problem"]),
+    ("server/src/overview/", &["status", "copies placement repositories", "nodes sidecars stalls", "problem"]),
 ];
 
 /// The row of the items in a directory's `mod.rs`, if they are not above all its modules.

@@ -93,7 +93,7 @@ DECLARE
 BEGIN
     -- In order of id, as every writer locks repositories.
     FOR one IN SELECT * FROM json_to_recordset(wanted)
-               AS w (id bigint, generation bigint, storages json, epoch bigint, "primary" text) ORDER BY id LOOP
+               AS w (id bigint, generation bigint, storages json, writes json, epoch bigint, "primary" text) ORDER BY id LOOP
         SELECT * INTO held FROM repositories WHERE repository_id = one.id FOR NO KEY UPDATE;
         CONTINUE WHEN NOT FOUND;
         has_write := coalesce(one.generation >= coalesce(held.generation, -1), false);
@@ -107,6 +107,10 @@ BEGIN
             ON CONFLICT (repository_id, storage) DO UPDATE SET generation = excluded.generation
                 WHERE storage_repositories.generation <> excluded.generation;
             has_write := FOUND OR one.generation IS DISTINCT FROM held.generation;
+            -- The next comparison would take an earlier write that is not on record for a lost one.
+            UPDATE storage_repositories sr SET generation = earlier.value::bigint FROM json_each_text(one.writes) AS earlier
+            WHERE sr.repository_id = one.id AND sr.storage = earlier.key AND sr.generation BETWEEN 0 AND earlier.value::bigint - 1;
+            has_write := has_write OR FOUND;
         END IF;
         IF has_election THEN
             UPDATE repositories r SET primary_epoch = quorate_next_epoch(), "primary" = (

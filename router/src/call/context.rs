@@ -5,6 +5,7 @@ use super::{
     create::Creations,
     failing::FailingPrimaries,
     nodes::{Lane, Nodes, SHARED_METADATA_MAX},
+    progress::{Progress, Step},
     record::Record,
     replay::{BufferedTotal, ReplayBody},
     response::Response,
@@ -112,6 +113,7 @@ impl Calls {
             path: path.clone(),
             deadline: None,
             record: Record::new(Meter::default(), Span::default(), Traffic::Write),
+            progress: Progress::new(target.clone(), Traffic::Write),
             is_idempotent: true,
             retries: Retries::new(Duration::ZERO),
             age: Age { arrived: Instant::now(), given: None },
@@ -152,6 +154,7 @@ impl Calls {
             return Err(Failed::new(Failure::Refused, down()));
         }
         call.record.sent(node.node());
+        call.progress.set(Step::Outside);
         call.retries.sent = Some(Instant::now());
         let mut head = call.head.clone();
         metadata::set(&mut head.headers, &route, &self.supervisor, call.deadline)
@@ -163,6 +166,12 @@ impl Calls {
             (true, true) => Lane::Writes,
             (false, _) => Lane::Long,
         };
+        if lane == Lane::Writes
+            && route.of_sidecar.is_some()
+            && let Some(repository) = route.primary.repository
+        {
+            call.progress.set(Step::Sidecar(node.node().clone(), repository));
+        }
         let refused = |status| Failed::new(Failure::Refused, status);
         let body =
             call.body.replay().ok_or_else(|| refused(Status::unavailable("the request is no longer buffered")))?;
@@ -198,6 +207,7 @@ impl Calls {
         if call.is_expired() {
             return Err(refusal::deadline_exceeded());
         }
+        call.progress.note_failure(&self.supervisor, failure, &status);
         let took = call.retries.sent.take().map_or(Duration::ZERO, |sent| sent.elapsed());
         call.retries.longest = call.retries.longest.max(took);
         let left = (call.retries.until + call.retries.longest).saturating_duration_since(Instant::now());

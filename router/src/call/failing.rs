@@ -125,3 +125,9 @@ pub(crate) fn evidence(status: &Status) -> Option<WriteFailure> {
         None => FAULTS.contains(&status.code()).then_some(WriteFailure::Primary),
     }
 }
+
+/// Whether the node library has failed a write, rather than the service, and not because of its request.
+pub(crate) fn is_of_library(status: &Status) -> bool {
+    status.code() != Code::InvalidArgument
+        && status.get_details_error_info().is_some_and(|info| info.domain == ERROR_DOMAIN)
+}

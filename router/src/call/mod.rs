@@ -4,6 +4,7 @@ pub(crate) mod context;
 pub(crate) mod create;
 pub(crate) mod failing;
 pub(crate) mod nodes;
+pub(crate) mod progress;
 pub(crate) mod record;
 pub(crate) mod replay;
 pub(crate) mod response;
@@ -14,6 +15,7 @@ use crate::{
     target,
 };
 use http::{HeaderMap, request::Parts};
+use progress::Progress;
 use quorate::{
     Error,
     rules::{
@@ -42,6 +44,7 @@ pub(crate) struct Call {
     /// When its client gives up.
     pub(crate) deadline: Option<Instant>,
     pub(crate) record: Record,
+    pub(crate) progress: Progress,
     /// Whether it is a read, or a write that may be applied twice.
     pub(crate) is_idempotent: bool,
     pub(crate) retries: Retries,

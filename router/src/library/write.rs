@@ -9,6 +9,7 @@ use crate::{
         BACKOFF_MAX, Call, Failed,
         context::Calls,
         failing,
+        progress::Step,
         response::{self, Response},
     },
     decision::{self, Conclusion, Ended, Failure, Wait},
@@ -94,9 +95,14 @@ impl Writes {
 
     async fn acknowledge(&self, call: &mut Call, attempt: &Attempt, metadata: [&HeaderMap; 2]) -> Result<(), Status> {
         let responded = Instant::now();
+        call.progress.set(Step::Acknowledgement);
         let acknowledged = self.record_or_copy(&call.target, attempt, metadata).await;
         call.record.added(responded.elapsed());
         call.effect.is_acknowledged = acknowledged.is_ok();
+        match &acknowledged {
+            Ok(()) => call.progress.note_served(&self.calls.supervisor),
+            Err(status) => call.progress.note_failure(&self.calls.supervisor, Failure::Lost, status),
+        }
         acknowledged.inspect(|()| self.calls.failing.succeeded(&attempt.primary))
     }
 
@@ -155,6 +161,9 @@ impl Writes {
         let is_delivered = error.is_some() && call.body.withdraw();
         if let Some(status) = &error {
             self.count_against_primary(attempt, status);
+            if fence.is_some() || failing::is_of_library(status) {
+                call.progress.note_failure(&self.calls.supervisor, Failure::Lost, status);
+            }
         }
 
         match decision::conclude(Ended { code, fence, was_applied, is_delivered }) {

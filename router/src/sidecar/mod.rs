@@ -9,6 +9,7 @@ use crate::{
         Call, Failed,
         context::Calls,
         failing,
+        progress::Step,
         response::{self, Response},
     },
     decision::{self, Failure},
@@ -83,6 +84,7 @@ impl Attempts {
             Ok(response) => match self.confirmed(response, call, is_write).await {
                 Ok(response) => {
                     call.effect.is_acknowledged = is_write;
+                    call.progress.note_served(&calls.supervisor);
                     if is_write && let Some(trailers) = response.trailers() {
                         count_write(calls, primary, began, trailers);
                     }
@@ -103,6 +105,7 @@ impl Attempts {
     async fn confirmed(&mut self, mut response: Response, call: &mut Call, is_write: bool) -> Result<Response, Failed> {
         let first = outcome(&response.head.headers);
         if first == Some(Outcome::Confirmed) && is_write {
+            call.progress.set(Step::Outside);
             response.finish().await.map_err(|status| Failed::new(Failure::Lost, status))?;
         }
         let outcome = response.trailers().and_then(outcome).or(first);

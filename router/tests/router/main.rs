@@ -9,6 +9,7 @@ mod library_node;
 mod passing;
 mod scripted;
 mod stale;
+mod stalls;
 mod transparent;
 
 use blobs::{BlobNode, Next};

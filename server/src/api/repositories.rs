@@ -5,7 +5,10 @@ use crate::{
     access::Role,
     explain,
     model::{self, Acknowledged, Acknowledgement, Lookup, Source, UpToDateReplica},
-    overview::sidecars::{doubts, findings, sentence},
+    overview::{
+        sidecars::{doubts, findings, sentence},
+        stalls,
+    },
     refusal::Refusal,
     target,
 };
@@ -178,8 +181,16 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
         let details = supervisor.sidecar_details();
         let sentences = found.map(|(_, found)| sentence(found)).chain(doubts(&snapshot.facts, &details));
         let sidecars = supervisor.has_sidecars(of).then(|| sentences.collect());
-        let (state, voter) = (supervisor.repository_state(&snapshot.facts), supervisor.voter());
-        Ok(explain::explain(&snapshot, state, last, voter.as_ref(), pause.as_ref(), &conditions, sidecars))
+        let (state, voter) = (supervisor.repository_state(&snapshot.facts).await, supervisor.voter());
+        let mut explained =
+            explain::explain(&snapshot, state, last, voter.as_ref(), pause.as_ref(), &conditions, sidecars);
+        if !explained.explanation.writable
+            && let Some(stall) =
+                supervisor.stalls().await.iter().find(|stall| stall.repository == Some(snapshot.facts.repository))
+        {
+            explained.explanation.headline += &format!(" {}", stalls::sentence(stall));
+        }
+        Ok(explained)
     });
     read.await
 }

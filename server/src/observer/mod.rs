@@ -35,11 +35,13 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 /// Delay of a read after a verdict changed, so that it does not compete with the failover, and minimum time between two reads
 /// after changes.
 const AFTER_CHANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(300));
-/// Maximum age of the votes in an answer, unless the database is slow.
+/// Maximum age of the votes in an answer, and of the other parts while they are read again, unless the database is slow.
 const FRESH: Duration = Duration::from_millis(1_500);
-/// How long a request waits for a newer state, and how long after an operation, whose effect it should show. It gets the older
-/// state after that. Clients try the next supervisor after a second.
+/// How long a request waits for a newer state, and how long after an operation or an idle time, when the last state would mislead.
+/// It gets the older state after that. Clients try the next supervisor after a second.
 const PATIENCE: (Duration, Duration) = (Duration::from_millis(150), Duration::from_millis(600));
+/// A state that is older was read before an idle time.
+const IDLE_AGE: Duration = Duration::from_secs(3);
 
 /// Maximum number of event streams. Further clients are refused, and try again.
 const STREAMS_MAX: usize = 200;
@@ -49,6 +51,8 @@ const STREAMS_MAX: usize = 200;
 pub(crate) struct Snapshot {
     pub(crate) built: Built,
     pub(crate) at: Instant,
+    /// As in [`Facts`].
+    superseded_age: Duration,
     /// The whole state as JSON, written for the first client that needs it.
     json: OnceLock<Bytes>,
     brief_json: OnceLock<Bytes>,
@@ -59,6 +63,7 @@ impl Snapshot {
         Snapshot {
             built: overview::build(facts),
             at: Instant::now(),
+            superseded_age: facts.superseded_age,
             json: OnceLock::new(),
             brief_json: OnceLock::new(),
         }
@@ -96,11 +101,15 @@ impl Snapshot {
             Some(until) => {
                 until.votes >= changed.verdict
                     && self.shows(changed.operation)
-                    && self.at + FRESH >= asked + self.built.age
+                    && self.at + FRESH >= asked + self.built.age.max(self.superseded_age)
             }
             // The database cannot be read, and the answer says so.
             None => self.at + FRESH >= asked,
         }
+    }
+
+    fn is_from_before_idling(&self) -> bool {
+        self.built.complete_until.is_some() && self.at.elapsed() + self.built.age > IDLE_AGE
     }
 
     /// Whether it shows the effects of an operation that ended at this time, or cannot for now.
@@ -146,7 +155,9 @@ impl Observer {
         let mut latest = self.latest.clone();
         let (is_recent, patience) = {
             let last = latest.borrow();
-            let shows_all = last.as_ref().is_some_and(|it| it.shows(self.changed.borrow().operation));
+            let shows_all = last
+                .as_ref()
+                .is_some_and(|it| it.shows(self.changed.borrow().operation) && !it.is_from_before_idling());
             (is_fresh(&last), if shows_all { PATIENCE.0 } else { PATIENCE.1 })
         };
         if !is_recent {

@@ -1,6 +1,7 @@
 //! Reads the facts: from memory each time, from the database as often as they can change.
 
 use crate::facts::{CompleteUntil, DAY, Facts, NodeFacts, Timed, outdated_servers, vacuum_blocker};
+use crate::overview::stalls;
 use futures_util::future::join_all;
 use quorate::{
     ClusterStatus, Supervisor,
@@ -9,7 +10,7 @@ use quorate::{
     rules::{
         health::{Verdict, consensus::Consensus},
         ids::NodeId,
-        inspection::{ChangeSummary, StateCount},
+        inspection::{ChangeSummary, Stall, StateCount},
     },
     store::{Operation, OperationSearch, UnfinishedCopy, VacuumBlocker},
 };
@@ -147,6 +148,11 @@ impl<T: Clone + Send + 'static> RepeatedRead<T> {
         self.value.as_ref().map(|(began, _)| *began)
     }
 
+    /// The age of the last result, if a newer one is on its way.
+    fn superseded_age(&self) -> Duration {
+        self.reading.as_ref().and(self.began()).map_or(Duration::ZERO, |began| began.elapsed())
+    }
+
     fn timed(&self) -> Option<Timed<T>> {
         self.value.as_ref().map(|(at, value)| Timed { value: value.clone(), age: at.elapsed() })
     }
@@ -176,6 +182,7 @@ pub(super) struct Reader<C> {
     states: RepeatedRead<Arc<Vec<StateCount>>>,
     changes: RepeatedRead<Changes>,
     copies: RepeatedRead<Vec<UnfinishedCopy>>,
+    stalls: RepeatedRead<Vec<Stall>>,
     placement: RepeatedRead<Option<Arc<PlacementReport>>>,
     /// The verdicts, and when they changed.
     verdicts: BTreeMap<NodeId, (Verdict, Option<Instant>)>,
@@ -197,6 +204,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             states,
             changes,
             copies,
+            stalls: RepeatedRead::new(OF_A_SHORT_READ),
             placement,
             verdicts,
             changed,
@@ -220,6 +228,10 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             Ok((supervisor.cluster_status().await?, began.elapsed()))
         };
         self.cluster.start(&self.finished, read);
+        let supervisor = self.supervisor.clone();
+        self.stalls.expire();
+        self.stalls.start(&self.finished, async move { Ok(supervisor.stalls().await) });
+        self.take_stalls(QUICK).await;
         // Without an answer to the short read the long ones would only wait.
         if self.supervisor.database_error().is_none() {
             let supervisor = self.supervisor.clone();
@@ -238,6 +250,16 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             });
         }
         self.collect(QUICK).await
+    }
+
+    async fn take_stalls(&mut self, patience: Duration) {
+        let stalled =
+            |read: &RepeatedRead<Vec<Stall>>| stalls::repositories(read.value.as_ref().map_or(&[], |(_, all)| all));
+        let before = stalled(&self.stalls);
+        self.stalls.take(patience).await;
+        if stalled(&self.stalls) != before {
+            self.states.expire();
+        }
     }
 
     /// Reads everything again as soon as possible, because something has changed.
@@ -266,6 +288,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
         self.copies.take(patience).await;
         // Nothing else waits for it: its end causes another collection.
         self.placement.take(Duration::ZERO).await;
+        self.take_stalls(Duration::ZERO).await;
         self.refresh().await
     }
 
@@ -280,9 +303,10 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
         Facts {
             name: config.name.as_ref().map(ToString::to_string).unwrap_or_default(),
             nodes,
-            complete_until: began
-                .filter(|_| database_error.is_none())
-                .map(|(votes, changes)| CompleteUntil { votes, all: votes.min(changes) }),
+            complete_until: began.filter(|_| database_error.is_none()).map(|(votes, changes)| CompleteUntil {
+                votes,
+                all: votes.min(changes).min(self.placement.began().unwrap_or(votes)),
+            }),
             cluster: cluster.map(|Timed { value: (value, _), age }| Timed { value, age }),
             settings: Some(self.supervisor.settings()),
             states: self.states.timed(),
@@ -304,6 +328,13 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             sidecars: self.supervisor.sidecar_reports(),
             sidecar_details: self.supervisor.sidecar_details(),
             placement: self.placement.timed().and_then(|read| read.value),
+            placement_age: self.placement.began().map_or(Duration::ZERO, |began| began.elapsed()),
+            stalls: self.stalls.timed().map(|read| read.value).unwrap_or_default(),
+            superseded_age: self
+                .stalls
+                .superseded_age()
+                .max(self.states.superseded_age())
+                .max(self.placement.superseded_age()),
         }
     }
 

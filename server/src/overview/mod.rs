@@ -6,6 +6,7 @@ pub(crate) mod placement;
 mod problem;
 mod repositories;
 pub(crate) mod sidecars;
+pub(crate) mod stalls;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -14,7 +15,7 @@ pub(crate) use nodes::verdict;
 
 use crate::{
     facts::{CompleteUntil, DAY, Facts, NodeFacts},
-    history::{History, Recorded},
+    history::{History, Recorded, reason_of_change},
     model::{
         AssumedQuorum, AvailabilityCounts, Change, Completeness, Database, FullOverview, FullWhatIf, Move, Node,
         NodeZone, Overview, Source, Supervisor, SupervisorState, WhatIf,
@@ -265,7 +266,7 @@ pub(crate) fn changes_of_primaries(primaries: &[ChangeSummary], read: Duration) 
         from: change.previous.as_ref().map(ToString::to_string),
         to: change.current.first().filter(|_| change.current.len() == 1).map(ToString::to_string),
         targets: change.current.iter().map(ToString::to_string).collect(),
-        why: change.why.clone(),
+        why: reason_of_change(change.why.as_deref(), change.current.iter().eq(&change.previous)),
         supervisors: change.supervisors.iter().map(ToString::to_string).collect(),
         epoch: change.epoch.to_string(),
         operation: None,

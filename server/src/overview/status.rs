@@ -3,7 +3,7 @@
 use super::{
     copies, placement,
     problem::{LISTED_MAX, problem},
-    repositories, sidecars,
+    repositories, sidecars, stalls,
 };
 use crate::{
     facts::{Facts, NodeFacts},
@@ -15,7 +15,13 @@ use quorate::rules::{
     ids::NodeId,
     inspection::AccessCounts,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// What was read so long ago is shown with its age.
+const OLD: Duration = Duration::from_secs(5);
 
 pub(super) fn status(
     facts: &Facts,
@@ -25,18 +31,21 @@ pub(super) fn status(
     moves: Option<&Placement>,
 ) -> Status {
     let failover = facts.failover && facts.stale.is_none() && pause(facts).is_none();
+    // In a large cluster the counts are older than the stalls.
+    let stalled = stalls::repositories(&facts.stalls).len() as u64;
     let repositories = counts.zip(facts.states.as_ref()).map(|(counts, states)| Repositories {
         total: counts.total(),
-        unavailable: counts.total() - counts.writable,
+        unavailable: stalled.clamp(counts.total() - counts.writable, counts.total()),
         at_risk: counts.at_risk,
         age_ms: millis(states.age),
     });
     let mut problems = of_the_supervisor(facts);
     problems.extend(counts.into_iter().flat_map(|counts| repositories::problems(counts, !facts.sidecars.is_empty())));
+    problems.extend(stalls::problems(&facts.stalls));
     problems.extend(of_nodes(facts));
     problems.extend(sidecars::problems(facts, healthy));
     problems.extend(of_supervisors(supervisors));
-    problems.extend(moves.into_iter().flat_map(placement::problems));
+    problems.extend(moves.into_iter().flat_map(placement::problems).map(|found| dated(found, facts.placement_age)));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     // Before everything else: it explains why the rest lasts.
     problems.splice(0..0, pause(facts));
@@ -54,6 +63,13 @@ pub(super) fn status(
         failover,
         repositories,
     }
+}
+
+fn dated(mut problem: Problem, age: Duration) -> Problem {
+    if age >= OLD {
+        problem.text += &format!(" That was {} ago.", duration(millis(age)));
+    }
+    problem
 }
 
 fn headline(
@@ -81,6 +97,7 @@ fn headline(
     };
     let all = count(counted.total, "repository", "repositories");
     match counted.unavailable {
+        0 if !facts.stalls.is_empty() => "Some calls are not served.".to_owned(),
         _ if counted.total == 0 => "There are no repositories yet.".to_owned(),
         0 => format!("{all} can be written."),
         unavailable if unavailable == counted.total => format!("None of {all} can be written."),
@@ -147,13 +164,16 @@ fn drains(facts: &Facts) -> Vec<Problem> {
     let Some(cluster) = &facts.cluster else { return Vec::new() };
     // The record of a drain outlasts the removal of its node.
     let is_draining = |node: &&NodeId| cluster.value.storages.get(*node).is_some_and(|attributes| attributes.draining);
-    let shown = facts.nodes.iter().map(|of| &of.node).filter(is_draining).take(LISTED_MAX).map(|node| {
-        let limit = cluster.value.maintenance.drains.get(node);
-        let left = limit.map(|limit| format!(" for another {}", duration(millis(limit.saturating_sub(cluster.age)))));
-        let text = format!("{} is draining{}.", node.storage, left.unwrap_or_default());
-        problem(Level::Ok, text, format!("quorate undrain {}", quoted(node.storage.as_str())))
-    });
-    shown.collect()
+    let goes_on = |node: &&NodeId| cluster.value.maintenance.drains.get(*node).is_none_or(|limit| *limit > cluster.age);
+    let shown =
+        facts.nodes.iter().map(|of| &of.node).filter(is_draining).filter(goes_on).take(LISTED_MAX).map(|node| {
+            let limit = cluster.value.maintenance.drains.get(node);
+            let left =
+                limit.map(|limit| format!(" for another {}", duration(millis(limit.saturating_sub(cluster.age)))));
+            let text = format!("{} is draining{}.", node.storage, left.unwrap_or_default());
+            problem(Level::Ok, text, format!("quorate undrain {}", quoted(node.storage.as_str())))
+        });
+    shown.map(|drain| dated(drain, cluster.age)).collect()
 }
 
 fn of_nodes(facts: &Facts) -> Vec<Problem> {

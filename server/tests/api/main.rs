@@ -8,6 +8,7 @@ mod import;
 mod operations;
 mod placement;
 mod removals;
+mod reports;
 mod sidecars;
 mod snapshots;
 

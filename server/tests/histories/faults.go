@@ -79,9 +79,9 @@ var (
 	// A write may be on two disks only. So one is lost at a time, and only after a recovery.
 	losingData = []string{"empty-disk", "flip-bit", "truncate-log", "ignore-imports"}
 	// These demand something of the cluster while they last, or change all supervisors. No other fault overlaps.
-	solitary       = []string{"power-cut-all", "ignore-imports", "mix-addresses", "clone-node"}
+	solitary       = []string{"power-cut-all", "ignore-imports", "fail-digests", "mix-addresses", "clone-node"}
 	needingVolumes = []string{"power-cut", "power-cut-all", "lose-volume"}
-	needingDigest  = []string{"ignore-imports"}
+	needingDigest  = []string{"ignore-imports", "fail-digests"}
 )
 
 var faults = []fault{
@@ -98,6 +98,7 @@ var faults = []fault{
 	{"stop-service", theNode, (*nemesis).stopServiceDuringWrite},
 	{"ambiguous-status", theNode, (*nemesis).sendAmbiguousStatuses},
 	{"ignore-imports", theNode, (*nemesis).ignoreImports},
+	{"fail-digests", allNodes, (*nemesis).failDigests},
 	damaging("empty-disk", emptyDisk),
 	damaging("flip-bit", flipBit),
 	damaging("truncate-log", truncateLog),

@@ -142,11 +142,14 @@ func (n *nemesis) underLoad(disturb func()) []violation {
 	hasFaults := len(n.chosen) > 0
 	n.clients = startClients(*seed, hasFaults, create("history.txt"))
 	n.mustRecover()
+	monitor := n.startMonitor(create("reports.txt"))
 	begin := now()
 	disturb()
 	n.mustRecover()
 	end := now()
 	n.clients.stop()
+	monitor.awaitAll("no alarm", func(r report) bool { return r.saysWritable() && r.Data.Level != "critical" })
+	reports := monitor.stop()
 
 	found := slices.Concat(n.panics(), checkExecutions(n.events()))
 	for _, path := range repositories {
@@ -154,6 +157,12 @@ func (n *nemesis) underLoad(disturb func()) []violation {
 		must(err)
 		ops := slices.DeleteFunc(slices.Clone(n.clients.ops), func(o *op) bool { return o.Repository != path })
 		found = slices.Concat(found, n.compareDisks(path, journal), check(ops, journal))
+		// The former release of an upgrade reports no stalls.
+		if hasFaults {
+			untrue, due := checkReports(path, ops, reports)
+			found = append(found, untrue...)
+			log.Printf("%d of %d reports had to show a stall of %s", due, len(reports), path)
+		}
 		gap, from := longestGap(ops, begin, end)
 		log.Printf("longest gap without writes to %s: %.1f s, from %s", path, gap.Seconds(), clock(from))
 	}

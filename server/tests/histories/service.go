@@ -250,6 +250,9 @@ func (s *service) snapshot(call grpc.ServerStream, method string) error {
 	}
 	switch method {
 	case "Digest":
+		if s.isSet(failsDigestOf + path.Value) {
+			return status.Error(codes.Internal, "the digest fails")
+		}
 		digest := sha256.Sum256(encode(r))
 		return call.SendMsg(wrapperspb.Bytes(digest[:]))
 	case "Remove":

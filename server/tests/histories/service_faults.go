@@ -15,6 +15,7 @@ import (
 
 const (
 	noDigest         = "no-digest"
+	failsDigestOf    = "fails-digest-of-"
 	isAmbiguous      = "is-ambiguous"
 	holdsWrites      = "holds-writes"
 	isHolding        = "is-holding"

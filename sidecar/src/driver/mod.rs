@@ -48,7 +48,7 @@ struct Driver {
     log: Log,
     /// As last stored.
     durable: Durable,
-    /// Whether operators were told that it serves no call.
+    /// Whether operators may have been told that it serves no call, also by an earlier task.
     is_blocked: bool,
     is_in_doubt: bool,
     /// That of the last write.
@@ -77,7 +77,7 @@ pub(crate) async fn run(
         path,
         mailbox,
         durable: Durable::default(),
-        is_blocked: false,
+        is_blocked: true,
         is_in_doubt: false,
         route: None,
         resting: Vec::new(),
@@ -130,6 +130,8 @@ impl Driver {
             if replica.is_at_rest() {
                 self.resting.clear();
             }
+            let now = self.shared.now();
+            self.mailbox.progress.end_step(now, replica.wait(now));
             let next = async {
                 tokio::select! {
                     biased;
@@ -150,6 +152,7 @@ impl Driver {
                     None
                 }
             };
+            self.mailbox.progress.begin_step(self.shared.now());
             // Fails after damage: what the replica has in memory must confirm nothing any more.
             self.shared.store.lease()?;
             let Some((input, told)) = input else { continue };

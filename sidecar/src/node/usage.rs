@@ -1,7 +1,7 @@
 //! How full the node is, for placement: the sizes of its repositories, as the service tells them, and its disk.
 
 use super::{Node, holdings::SizedPaths};
-use crate::Snapshots;
+use crate::{Snapshots, findings::Kind};
 use futures_util::{TryStreamExt as _, future::join};
 use quorate::rules::{ids::RepositoryId, placement::Space, sidecar::Usage};
 use std::{
@@ -60,7 +60,16 @@ pub(super) async fn watch(node: Arc<Node>) {
         loop {
             let began = Instant::now();
             let sum = meter.sized.list(&*meter.snapshots);
-            let bytes = timeout(MEASUREMENT_MAX, sum).await.ok().and_then(Result::ok);
+            let listed = timeout(MEASUREMENT_MAX, sum).await.map_err(io::Error::from).flatten();
+            let shared = &node.engine.shared;
+            match &listed {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    shared.findings.note("", &shared.name, Kind::Sizes, error.to_string());
+                }
+                // Other errors are usual while the service starts.
+                _ => shared.findings.clear("", &shared.name, Kind::Sizes),
+            }
+            let bytes = listed.ok();
             meter.last.send_modify(|usage| usage.bytes = bytes);
             sleep(INTERVAL.max(began.elapsed().min(6 * INTERVAL / 10) * 100)).await;
         }

@@ -96,6 +96,15 @@ impl<B: Clone> Confirmation<B> {
         !self.waiters.is_empty() || self.change.is_some()
     }
 
+    pub(super) fn waiters(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// Whether a change of the in-sync set has no reply yet, or has just failed.
+    pub(super) fn awaits_database(&self, now: Timestamp) -> bool {
+        self.change.as_ref().map_or(now < self.retry_at, |change| change.reply.is_none())
+    }
+
     pub(super) fn holds_responses(&self) -> bool {
         self.waiters.iter().any(|waiter| matches!(waiter.held, Held::Response(..)))
     }

@@ -62,7 +62,7 @@ pub(super) struct Local<B> {
     /// For [`Standing::confirmed`].
     pub(super) confirmed: Option<Position>,
     pub(super) has_lost_log: bool,
-    purpose: fn(&B) -> Purpose,
+    pub(super) purpose: fn(&B) -> Purpose,
     /// Entries that wait for their replay.
     pending: VecDeque<Entry<B>>,
     /// Whether the last replay did not reach the service.

@@ -14,6 +14,7 @@
 //! | `pace` | slows the primary down for a replica that would never catch up |
 //! | `confirmation` | holds responses until their position is confirmed, and keeps the members |
 //! | `requests` | whether a write that is not in the request table may be executed |
+//! | `waiting` | what calls wait for, for reports |
 //! | `position`, `messages`, `io`, `events` | the vocabulary: of the log, between nodes, and with the driver |
 //!
 //! `B` is the driver's handle of a request or response, which the protocol only passes on.
@@ -35,6 +36,7 @@ mod replica;
 mod requests;
 mod source;
 mod takeover;
+mod waiting;
 
 pub use confirmation::Members;
 pub use doubt::{Extent, Standing};
@@ -46,6 +48,7 @@ pub use position::History;
 pub use quorate::rules::sidecar::{Claim, Doubt, Position, Reply, Request, RequestKind, Route, State};
 pub use replica::{Replica, Suspended};
 pub use requests::{REQUEST_TTL, RequestId, Retry, TRANSIT_MAX};
+pub(crate) use waiting::{Awaited, Wait};
 
 use std::time::Duration;
 

@@ -31,9 +31,9 @@ const BEFORE_ALL: (Era, FactsVersion) = (Era(i64::MIN), FactsVersion(i64::MIN));
 
 /// One repository on one node.
 pub struct Replica<B> {
-    local: Local<B>,
-    role: Role<B>,
-    queue: Queue<B>,
+    pub(super) local: Local<B>,
+    pub(super) role: Role<B>,
+    pub(super) queue: Queue<B>,
     called_at: Timestamp,
     /// While it is isolated: when it tells a supervisor.
     complain_at: Option<Timestamp>,
@@ -41,7 +41,7 @@ pub struct Replica<B> {
     ask_route_at: Option<Timestamp>,
 }
 
-enum Role<B> {
+pub(super) enum Role<B> {
     /// Also a primary that has not been called yet.
     Backup(Backup),
     Takeover(Takeover),

@@ -147,6 +147,20 @@ fn output(words: &[OsString], path: &str) -> Data {
     }))
 }
 
+/// Takes paths as `du` and `find` write them. `None`: an empty line, or the total of the directory.
+fn parse_size(line: &str) -> io::Result<Option<(String, u64)>> {
+    if line.trim().is_empty() {
+        return Ok(None);
+    }
+    let size = line.trim_start().split_once(['\t', ' ']).and_then(|(bytes, path)| Some((path, bytes.parse().ok()?)));
+    let Some((path, bytes)) = size else {
+        let why = format!("the command for sizes wrote {line:.80?}: a line must be bytes, a tab, and a path");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    };
+    let path = path.trim_end_matches('/');
+    Ok((path != ".").then(|| (path.strip_prefix("./").unwrap_or(path).to_owned(), bytes)))
+}
+
 /// Whether a program is there, by its path or in `PATH`.
 fn is_found(program: &OsString) -> bool {
     let (program, paths) = (Path::new(program), env::var_os("PATH").unwrap_or_default());
@@ -207,21 +221,32 @@ impl Snapshots for Commands {
         }
         let lines = StreamReader::new(output(&self.lines.sizes, "")).lines();
         Box::pin(stream::try_unfold(lines, async |mut lines| {
-            let Some(line) = lines.next_line().await? else { return Ok(None) };
-            let size = line
-                .trim_start()
-                .split_once(['\t', ' '])
-                .and_then(|(bytes, path)| Some((path.to_owned(), bytes.parse().ok()?)));
-            let wrong = || {
-                io::Error::other(format!(
-                    "the command for sizes wrote {line:.80?}: a line must be bytes, a tab, and a path"
-                ))
-            };
-            Ok(Some((size.ok_or_else(wrong)?, lines)))
+            while let Some(line) = lines.next_line().await? {
+                if let Some(size) = parse_size(&line)? {
+                    return Ok(Some((size, lines)));
+                }
+            }
+            Ok(None)
         }))
     }
 
     fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>> {
         self.change(&self.lines.import, path, data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_understood_as_du_writes_them() {
+        for line in ["7\ta b", "7\t./a b", " 7 a b/"] {
+            assert_eq!(parse_size(line).unwrap(), Some(("a b".to_owned(), 7)), "{line:?}");
+        }
+        for line in ["", "7\t."] {
+            assert_eq!(parse_size(line).unwrap(), None, "{line:?}");
+        }
+        assert_eq!(parse_size("7M\ta").unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

@@ -76,7 +76,12 @@ impl LastRound {
         };
         tokio::select! {
             biased;
-            copied = timeout(self.limit, copying) => copied.map_err(|_| TooSlow(self.limit))?,
+            copied = timeout(self.limit, copying) => match copied {
+                Ok(copied) => copied,
+                // The next catch-up goes on from there, so the limit is no obstacle.
+                Err(_) if self.transfers.replays_log(&held) => Ok(()),
+                Err(_) => Err(TooSlow(self.limit).into()),
+            },
             never = renewing => never,
         }
     }

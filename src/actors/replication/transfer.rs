@@ -37,6 +37,8 @@ pub(crate) type Transfer = BoxFuture<'static, Result<(), TransferError>>;
 pub(crate) trait StartTransfer: Send + Sync {
     /// Prepares the transfer of this replica; `None` if one of its nodes is no longer configured.
     fn start(&self, replica: &ClaimedReplication) -> Option<Transfer>;
+    /// Whether the replica catches up from a log, for which no write is held back.
+    fn replays_log(&self, replica: &ClaimedReplication) -> bool;
     /// Asks the primary of the replica's repository to hold writes back; a time of zero ends that. Returns whether it does.
     fn hold_writes(&self, replica: &ClaimedReplication, lasting: Duration) -> BoxFuture<'static, bool>;
     /// Returns when the writes that the primary had begun have ended, and had time to be acknowledged.

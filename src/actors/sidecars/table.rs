@@ -4,6 +4,7 @@ use crate::{
     actors::guardian::ChildKey,
     rules::{
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
+        inspection::Stall,
         sidecar::{Details, Holding, Inventory, Order, Report, Roster, SupervisorMessage, ToSidecar, Usage, Versions},
     },
 };
@@ -176,6 +177,23 @@ impl Sidecars {
         let all = self.all();
         let reports = all.values().flatten().filter_map(|(node, sidecar)| Some((node, sidecar.report.as_ref().ok()?)));
         reports.flat_map(|(node, report)| report.blocked.iter().map(|id| (*id, node.storage.clone()))).collect()
+    }
+
+    /// Each with the sidecar that reports it.
+    pub(crate) fn stalls(&self) -> Vec<(Storage, Stall)> {
+        let mut stalls = Vec::new();
+        for (node, sidecar) in self.all().values().flatten().filter(|(_, sidecar)| sidecar.report.is_ok()) {
+            stalls.extend(sidecar.details.stalls.iter().map(|stall| (node.storage.clone(), stall.clone())));
+        }
+        stalls
+    }
+
+    /// A sidecar of version 1 does not tell.
+    pub(crate) fn may_have_write(&self, node: &NodeId, repository: RepositoryId) -> bool {
+        let may_have = self.with(node, |sidecar| {
+            Some(sidecar.version().ok()? < 2 || sidecar.details.slow_writes.contains(&repository))
+        });
+        may_have == Some(true)
     }
 
     /// The primary asks again if it is lost.

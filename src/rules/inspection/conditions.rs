@@ -56,6 +56,8 @@ pub enum Obstacle {
     Database,
     /// Its primary is a sidecar, and says that it serves no call.
     Blocked,
+    /// Nothing in its records explains it, but a router or its primary observes that calls wait or fail.
+    Stalled,
 }
 
 /// What clients can do with one repository.
@@ -77,6 +79,14 @@ pub struct Assessment {
 }
 
 impl Assessment {
+    /// Forecasts leave stalls out: one may end at any time, and must not hide that a stop would cost the write quorum.
+    fn with_stall_of(self, state: &RepositoryState) -> Self {
+        if state.is_stalled && self.obstacle.is_none() {
+            return Self { access: Access::Unavailable, obstacle: Some(Obstacle::Stalled), ..self };
+        }
+        self
+    }
+
     /// Whether it can be written, and has lost so many copies that the next failure ends that.
     #[must_use]
     pub fn is_at_risk(&self) -> bool {
@@ -188,7 +198,7 @@ impl Conditions {
     /// What clients can do with a repository in this state, once the elections that are due have happened.
     #[must_use]
     pub fn assess(&self, state: &RepositoryState) -> Assessment {
-        self.subject(state).assess(|_| false)
+        self.subject(state).assess(|_| false).with_stall_of(state)
     }
 
     /// Like [`Conditions::assess`], and faster for many states.
@@ -197,7 +207,10 @@ impl Conditions {
         move |state| {
             let subject = self.subject(state);
             let assess = || subject.assess(|_| false);
-            subject.intact_size().map_or_else(assess, |size| *intact.entry(size).or_insert_with(assess))
+            subject
+                .intact_size()
+                .map_or_else(assess, |size| *intact.entry(size).or_insert_with(assess))
+                .with_stall_of(state)
         }
     }
 
@@ -246,9 +259,10 @@ impl Subject<'_> {
     /// The number of replicas, if exactly these are assigned, each could be primary, and one is. Such repositories differ only in the
     /// names of their storages, so one assessment serves all of a size. They are most of the states in a large cluster.
     pub(super) fn intact_size(&self) -> Option<usize> {
-        let RepositoryState { primary, up_to_date, others, assigned, is_blocked, .. } = self.state;
+        let RepositoryState { primary, up_to_date, others, assigned, is_blocked, moves_to, .. } = self.state;
         let is_intact = assigned.is_none()
             && !is_blocked
+            && moves_to.is_none()
             && others.is_empty()
             && primary.as_ref().is_some_and(|primary| up_to_date.contains(primary))
             && self.candidates(|_| false).count() == up_to_date.len();
@@ -313,13 +327,11 @@ impl Subject<'_> {
             }
             (Access::Writable, None) => (Access::Writable, None),
         };
-        Assessment {
-            access,
-            obstacle,
-            is_under_replicated: replicas.is_under_replicated(*quorum, &ready),
-            copies: replicas.copies(&ready),
-            needed: replicas.needed(*quorum),
-            wanted: replicas.wanted(*quorum),
-        }
+
+        let copies = replicas.copies(&ready);
+        let needed = replicas.needed(*quorum);
+        // During a move both its source and its target are assigned.
+        let wanted = replicas.wanted(*quorum).min(self.state.moves_to.unwrap_or(u32::MAX)).max(needed);
+        Assessment { access, obstacle, is_under_replicated: copies < wanted, copies, needed, wanted }
     }
 }

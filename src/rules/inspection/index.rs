@@ -31,6 +31,20 @@ pub struct RepositoryState {
     pub(super) assigned: Option<BTreeSet<Storage>>,
     /// Whether its primary is a sidecar that says that it serves no call. The database does not know that.
     pub(super) is_blocked: bool,
+    pub(super) is_stalled: bool,
+    /// The number of replicas after the move that is running.
+    pub(super) moves_to: Option<u32>,
+}
+
+/// What is known about a repository beside its own records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Note {
+    /// This sidecar says that it serves no call.
+    Blocked(Storage),
+    /// It has a [`Stall`](super::Stall).
+    Stalled,
+    /// A move is running, after which it has so many replicas.
+    MovesTo(u32),
 }
 
 impl RepositoryState {
@@ -50,6 +64,8 @@ impl RepositoryState {
             marked: BTreeSet::new(),
             assigned: None,
             is_blocked: false,
+            is_stalled: false,
+            moves_to: None,
         }
     }
 
@@ -61,11 +77,17 @@ impl RepositoryState {
         self
     }
 
-    /// Adds what sidecars say: the repositories that serve no call, each with the storage that reports it.
+    /// Adds what its records do not say.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_blocked(mut self, repository: RepositoryId, blocked: &BTreeSet<(RepositoryId, Storage)>) -> Self {
-        self.is_blocked = self.primary.clone().is_some_and(|primary| blocked.contains(&(repository, primary)));
+    pub fn with_notes(mut self, notes: &[Note]) -> Self {
+        for note in notes {
+            match note {
+                Note::Blocked(storage) => self.is_blocked |= self.primary.as_ref() == Some(storage),
+                Note::Stalled => self.is_stalled = true,
+                Note::MovesTo(replicas) => self.moves_to = Some(*replicas),
+            }
+        }
         self
     }
 

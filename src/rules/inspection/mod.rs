@@ -6,6 +6,7 @@ mod conditions;
 mod demands;
 mod index;
 mod placements;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -16,3 +17,8 @@ pub use demands::{DEMAND_TTL, InvalidWriteQuorum, WriteDemands};
 pub use index::{RepositoryGroup, RepositoryIndex, RepositoryState};
 pub use placements::{Availability, Forecast, Placement, availability, forecast, forecast_of, forecasts};
 pub use totals::{AccessCounts, Impact, PlannedStop, StateCount};
+#[doc(hidden)]
+pub use {
+    index::Note,
+    stalls::{Stall, UnservedCalls},
+};

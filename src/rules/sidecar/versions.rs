@@ -4,8 +4,9 @@
 //! fields and fails on unknown messages, so a peer gets a later message only after it has announced that version.
 
 use super::{Check, Doubts, FromSidecar, Hello, Holding, HoldingsQuery, Report, Roster, Stamp, ToSidecar};
-use crate::rules::epoch::Epoch;
+use crate::rules::{epoch::Epoch, ids::RepositoryId, inspection::Stall};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The versions of the control stream that a process speaks. Default: only version 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +135,12 @@ pub struct Details {
     pub certificate_expiry: std::collections::BTreeMap<String, u64>,
     /// Its replicas that are in doubt.
     pub doubts: Doubts,
+    /// The repositories whose calls make no progress in it.
+    #[doc(hidden)]
+    pub stalls: Vec<Stall>,
+    /// The repositories of the slow writes that it has taken in.
+    #[doc(hidden)]
+    pub slow_writes: BTreeSet<RepositoryId>,
     /// As in its [`Responder`](super::Responder).
     pub instance: Option<u64>,
     /// The last one that it has stored.
@@ -150,6 +157,8 @@ impl Default for Details {
             has_digest: None,
             certificate_expiry: [].into(),
             doubts: Doubts::default(),
+            stalls: Vec::new(),
+            slow_writes: BTreeSet::new(),
             instance: None,
             stamp: None,
             highest: None,

@@ -3,7 +3,7 @@
 use super::{MemoryStore, state::State};
 use crate::rules::{
     ids::{NodeId, SupervisorName},
-    inspection::{DEMAND_TTL, WriteDemands},
+    inspection::{DEMAND_TTL, Stall, WriteDemands},
     labels::{ClusterLabels, LabelChange},
     quorum::WriteQuorum,
     time::{Age, DatabaseTime, micros},
@@ -12,7 +12,10 @@ use crate::store::{
     Answer, Change, ChangeKind, ClusterEvent, EventKind, EventPage, FailoverPause, Maintenance, NewOperation,
     Operation, OperationSearch, OperationStore, Scope, StoreOp,
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 impl State {
     fn left(&self, until: i64) -> Duration {
@@ -139,6 +142,21 @@ impl OperationStore for MemoryStore {
                 None => state.write_quorum = quorums.first().copied(),
             }
             true
+        })
+    }
+
+    fn router_stalls(&self) -> Answer<'_, BTreeMap<String, Vec<Stall>>> {
+        self.call(StoreOp::WriteDemands, |state| {
+            let valid = state.router_stalls.iter().filter(|(_, (until, _))| *until > state.now);
+            valid.map(|(name, (_, stalls))| (name.to_string(), stalls.clone())).collect()
+        })
+    }
+
+    fn router_stalls_set<'a>(&'a self, by: &'a SupervisorName, stalls: &'a [Stall]) -> Answer<'a, ()> {
+        self.call(StoreOp::WriteDemands, move |state| {
+            if state.router_demands.contains_key(by) {
+                state.router_stalls.insert(by.clone(), (state.now.saturating_add(micros(Stall::TTL)), stalls.to_vec()));
+            }
         })
     }
 

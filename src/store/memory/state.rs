@@ -13,6 +13,7 @@ use crate::rules::{
         ClusterId, DecisionId, Incarnation, NodeId, ProcessToken, RepositoryId, Storage, SupervisorName,
         VirtualStorage, Voter,
     },
+    inspection::Stall,
     labels::ClusterLabels,
     quorum::WriteQuorum,
     settings::{Profile, Settings},
@@ -52,6 +53,8 @@ pub(super) struct State {
     pub(super) storages: BTreeMap<NodeId, StorageRow>,
     pub(super) epoch_logs: BTreeMap<NodeId, EpochLog>,
     pub(super) inventories: BTreeMap<NodeId, Inventory>,
+    /// Each with the time of its expiry.
+    pub(super) router_stalls: BTreeMap<SupervisorName, (i64, Vec<Stall>)>,
     pub(super) repositories: BTreeMap<RepositoryId, Repository>,
     pub(super) replications: BTreeMap<ReplicationId, Queued>,
     /// The last number given to a queued replica.
@@ -223,6 +226,7 @@ impl State {
             storages: BTreeMap::new(),
             epoch_logs: BTreeMap::new(),
             inventories: BTreeMap::new(),
+            router_stalls: BTreeMap::new(),
             repositories: BTreeMap::new(),
             replications: BTreeMap::new(),
             replication_ids: 0,

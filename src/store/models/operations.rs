@@ -3,7 +3,7 @@
 use super::{duration, parse_node};
 use crate::rules::{
     ids::NodeId,
-    inspection::WriteDemands,
+    inspection::{Stall, WriteDemands},
     labels::{ClusterLabels, LabelChange},
     quorum::WriteQuorum,
     time::{Age, DatabaseTime},
@@ -11,7 +11,7 @@ use crate::rules::{
 use crate::store::{ClusterEvent, EventKind, FailoverPause, Operation};
 use diesel::Queryable;
 use serde::Deserialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The condition of the index `operations_of_operators`. A partial index is used only for literals.
 pub(crate) const BY_OPERATOR: &str =
@@ -152,4 +152,9 @@ pub(crate) fn labels(rows: Vec<LabelRow>) -> ClusterLabels {
         }
     }
     labels
+}
+
+/// Skips the rows that it cannot read, as those of a later version.
+pub(in crate::store) fn router_stalls(rows: Vec<(String, Option<String>)>) -> BTreeMap<String, Vec<Stall>> {
+    rows.into_iter().filter_map(|(supervisor, json)| Some((supervisor, serde_json::from_str(&json?).ok()?))).collect()
 }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::rules::{
     ids::{NodeId, SupervisorName, VirtualStorage},
-    inspection::{DEMAND_TTL, WriteDemands},
+    inspection::{DEMAND_TTL, Stall, WriteDemands},
     labels::{ClusterLabels, LabelChange},
     quorum::WriteQuorum,
 };
@@ -18,7 +18,8 @@ use crate::store::{
     models::{
         duration,
         operations::{
-            BY_OPERATOR, EventRow, OperationRow, PauseRow, demands, in_order, label, labels, quorums_text, subject,
+            BY_OPERATOR, EventRow, OperationRow, PauseRow, demands, in_order, label, labels, quorums_text,
+            router_stalls, subject,
         },
         page_size, parse_node,
     },
@@ -29,7 +30,10 @@ use crate::store::{
 use diesel::{delete, dsl, insert_into, prelude::*, sql_types::Bool, update};
 use futures_util::TryFutureExt;
 use serde::Deserialize;
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 // Each of these joins two statements for one round trip, which the DSL cannot express.
 
@@ -211,6 +215,22 @@ impl OperationStore for PostgresStore {
     ) -> Answer<'a, bool> {
         let set = Statement::new(DEMAND).text(by.map_or("", SupervisorName::as_str)).text(quorums_text(quorums));
         Box::pin(async { self.ask(StoreOp::WriteDemands, set.bigint(millis(DEMAND_TTL))).await.map(|_| true) })
+    }
+
+    fn router_stalls(&self) -> Answer<'_, BTreeMap<String, Vec<Stall>>> {
+        let current = write_demands::table
+            .filter(write_demands::stalls_at.assume_not_null().gt(ago(Stall::TTL)))
+            .select((write_demands::supervisor, write_demands::stalls));
+        Box::pin(self.load(StoreOp::WriteDemands, current).map_ok(router_stalls))
+    }
+
+    fn router_stalls_set<'a>(&'a self, by: &'a SupervisorName, stalls: &'a [Stall]) -> Answer<'a, ()> {
+        let row = (
+            write_demands::stalls.eq(serde_json::json!(stalls).to_string()),
+            write_demands::stalls_at.eq(ago(Duration::ZERO).nullable()),
+        );
+        let set = update(write_demands::table.find(by.to_string())).set(row);
+        Box::pin(self.execute(StoreOp::WriteDemands, set).map_ok(drop))
     }
 
     fn verdict_record<'a>(&'a self, node: &'a NodeId, is_healthy: bool) -> Answer<'a, bool> {

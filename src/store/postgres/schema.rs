@@ -172,6 +172,8 @@ diesel::table! {
         supervisor -> Text,
         quorums -> Text,
         at -> Timestamptz,
+        stalls -> Nullable<Text>,
+        stalls_at -> Nullable<Timestamptz>,
     }
 }
 

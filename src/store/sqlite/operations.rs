@@ -11,7 +11,7 @@ use super::{
 use crate::{
     rules::{
         ids::{NodeId, SupervisorName, VirtualStorage},
-        inspection::{DEMAND_TTL, WriteDemands},
+        inspection::{DEMAND_TTL, Stall, WriteDemands},
         labels::{ClusterLabels, LabelChange},
         quorum::WriteQuorum,
     },
@@ -21,7 +21,8 @@ use crate::{
         models::{
             duration,
             operations::{
-                BY_OPERATOR, EventRow, OperationRow, PauseRow, demands, in_order, label, labels, quorums_text, subject,
+                BY_OPERATOR, EventRow, OperationRow, PauseRow, demands, in_order, label, labels, quorums_text,
+                router_stalls, subject,
             },
             page_size, parse_node,
         },
@@ -29,7 +30,10 @@ use crate::{
     },
 };
 use diesel::{delete, dsl, insert_into, prelude::*, replace_into, sql_types::Bool, update};
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 #[dsl::auto_type]
 fn operation_rows() -> _ {
@@ -184,8 +188,25 @@ impl OperationStore for SqliteStore {
         self.write(StoreOp::WriteDemands, |conn| {
             let is_expired = write_demands::supervisor.ne("").and(write_demands::at.le(Now - millis(DEMAND_TTL)));
             delete(write_demands::table.filter(is_expired)).execute(conn)?;
-            replace_into(write_demands::table).values(row).execute(conn).map(|_| true)
+            let insert = insert_into(write_demands::table).values(row.clone());
+            insert.on_conflict(write_demands::supervisor).do_update().set(row).execute(conn).map(|_| true)
         })
+    }
+
+    fn router_stalls(&self) -> Answer<'_, BTreeMap<String, Vec<Stall>>> {
+        let current = write_demands::table
+            .filter(write_demands::stalls_at.assume_not_null().gt(Now - millis(Stall::TTL)))
+            .select((write_demands::supervisor, write_demands::stalls));
+        self.read(StoreOp::WriteDemands, move |conn| current.load(conn).map(router_stalls))
+    }
+
+    fn router_stalls_set<'a>(&'a self, by: &'a SupervisorName, stalls: &'a [Stall]) -> Answer<'a, ()> {
+        let row = (
+            write_demands::stalls.eq(serde_json::json!(stalls).to_string()),
+            write_demands::stalls_at.eq(Now.nullable()),
+        );
+        let set = update(write_demands::table.find(by.to_string())).set(row);
+        self.write(StoreOp::WriteDemands, |conn| set.execute(conn).map(drop))
     }
 
     fn verdict_record<'a>(&'a self, node: &'a NodeId, is_healthy: bool) -> Answer<'a, bool> {

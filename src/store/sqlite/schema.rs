@@ -355,6 +355,8 @@ diesel::table! {
         supervisor -> Text,
         quorums -> Text,
         at -> BigInt,
+        stalls -> Nullable<Text>,
+        stalls_at -> Nullable<BigInt>,
     }
 }
 

@@ -8,11 +8,12 @@
 //! | `steps` | the operations of the mover: its plans, and the steps of moves |
 //! | `deletions` | erases repositories, and has a node delete data |
 //! | `failures` | finds the moves that make no progress |
-//! | `report` | what operators see |
+//! | `report`, `history` | what operators see |
 
 mod admission;
 mod deletions;
 mod failures;
+mod history;
 mod nodes;
 mod planning;
 mod report;

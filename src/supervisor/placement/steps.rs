@@ -68,6 +68,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         for (of, moves) in &mut moves {
             telemetry::moves_planned(of, moves);
+            _ = self.record_rebuilds(of, moves).await.inspect_err(telemetry::placement_failed);
             moves.truncate(QUEUED_MAX);
             self.start_moves(of, moves).await?;
         }

@@ -5,6 +5,7 @@ mod search;
 use super::{Api, json};
 use crate::{
     access::Role,
+    history::reason_of_change,
     model::{Change, FullChange, HistoryKind, Lookup, PrimaryChange},
     refusal::Refusal,
     words::age_ms,
@@ -27,7 +28,7 @@ pub(super) fn change(of: &store::PrimaryChange) -> PrimaryChange {
         age_ms: age_ms(of.age),
         from: of.previous.as_ref().map(ToString::to_string),
         to: of.current.as_ref().map(ToString::to_string),
-        why: of.why.clone(),
+        why: reason_of_change(of.why.as_deref(), of.previous == of.current),
         supervisor: of.supervisor.as_ref().map(ToString::to_string),
         epoch: of.epoch.to_string(),
     }

@@ -162,7 +162,14 @@ fn lines(plans: &[Plan]) -> Vec<String> {
             ),
         }
     });
-    lines.chain(more).collect()
+    lines.chain(more).chain(unknown_sizes(plans)).collect()
+}
+
+fn unknown_sizes(plans: &[Plan]) -> Option<String> {
+    let moves = plans.iter().flat_map(|plan| &plan.moves);
+    let unknown = moves.filter(|planned| planned.to.is_some() && planned.bytes == 0).count() as u64;
+    let replicas = count(unknown, "replica", "replicas");
+    (unknown > 0).then(|| format!("no size is known for {replicas}, so the targets may lack the space"))
 }
 
 impl From<PlacementError> for Refusal {

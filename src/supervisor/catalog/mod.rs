@@ -1,13 +1,15 @@
 //! All repositories: an index in memory, so that only changed ones are read again, and many new ones at once.
 
+mod stalls;
+
 use super::{Supervisor, reload::on_another_thread};
 use crate::{
     config::Config,
     error::Error,
     rules::{
         election::ElectionFacts,
-        ids::{NodeId, RepositoryId, Storage, VirtualStorage},
-        inspection::{Placement, RepositoryGroup, RepositoryIndex, RepositoryState, StateCount},
+        ids::{NodeId, RepositoryId, VirtualStorage},
+        inspection::{Note, Placement, RepositoryGroup, RepositoryIndex, RepositoryState, StateCount},
     },
     store::{
         AddedRepository, COUNT_LIMIT, ChangedRepositories, FeedPosition, InspectionStore, ListedRepository,
@@ -29,38 +31,45 @@ const PAGE: u32 = 20_000;
 /// Maximum number of repositories that one call adds.
 const ADDED_MAX: usize = 1_000;
 
-/// The repositories that serve no call, each with the sidecar that says so.
-type Blocked = BTreeSet<(RepositoryId, Storage)>;
+type Notes = BTreeMap<RepositoryId, Vec<Note>>;
 
 /// The states of all repositories, as far as they have been read.
 #[derive(Default)]
 pub(super) struct Catalog {
     index: watch::Sender<RepositoryIndex>,
-    /// Up to where the index has all changes, and what it has of the sidecars' reports; `None`: it was never complete.
-    position: Arc<Mutex<Option<(FeedPosition, Blocked)>>>,
+    /// Up to where the index has all changes, and the notes in it; `None`: it was never complete.
+    position: Arc<Mutex<Option<(FeedPosition, Notes)>>>,
+    routed_calls: stalls::RoutedCalls,
 }
 
 impl Catalog {
     /// Reads what has changed, or everything. Returns whether the store knows what has changed. One caller reads, and the
     /// others wait for it.
-    async fn refresh(&self, store: &dyn InspectionStore, blocked: Blocked) -> Result<bool, StoreError> {
+    async fn refresh(
+        &self,
+        store: &dyn InspectionStore,
+        notes: impl Future<Output = Notes>,
+    ) -> Result<bool, StoreError> {
         let mut position = self.position.lock().await;
         let since = position.as_ref().map(|(since, _)| since);
         let Some(changed) = store.repositories_changed(since).await? else { return Ok(false) };
         let ChangedRepositories { position: next, repositories } = changed;
+        // After the changes, so that a new assignment is not counted without its move.
+        let notes = notes.await;
         let ids: BTreeSet<RepositoryId> = if let Some((ids, (_, before))) = repositories.zip(position.as_ref()) {
-            ids.into_iter().chain(before.symmetric_difference(&blocked).map(|(id, _)| *id)).collect()
+            let differing = before.keys().chain(notes.keys()).filter(|id| before.get(id) != notes.get(id));
+            ids.into_iter().chain(differing.copied()).collect()
         } else {
             // Changes during the read are found by the next one, because the position is from before.
             *position = None;
             self.index.send_replace(read_all(store).await?);
-            blocked.iter().map(|(id, _)| *id).collect()
+            notes.keys().copied().collect()
         };
         if !ids.is_empty() {
-            let groups = read_some(store, &ids, &blocked).await?;
+            let groups = read_some(store, &ids, &notes).await?;
             self.index.send_modify(|index| index.update(ids, groups));
         }
-        *position = Some((next, blocked));
+        *position = Some((next, notes));
         Ok(true)
     }
 }
@@ -69,13 +78,12 @@ impl Catalog {
 async fn read_some(
     store: &dyn InspectionStore,
     ids: &BTreeSet<RepositoryId>,
-    blocked: &Blocked,
+    notes: &Notes,
 ) -> Result<Vec<RepositoryGroup>, StoreError> {
     let mut groups = store.repository_groups(ids).await?;
-    let reported: BTreeSet<RepositoryId> = blocked.iter().map(|(id, _)| *id).collect();
     let each = groups.iter().flat_map(|group| group.repositories.iter().map(|id| (*id, &group.state)));
-    let apart = each.filter(|(id, _)| reported.contains(id));
-    let apart = apart.map(|(id, state)| RepositoryGroup::new(state.clone().with_blocked(id, blocked), vec![id]));
+    let apart =
+        each.filter_map(|(id, state)| Some(RepositoryGroup::new(state.clone().with_notes(notes.get(&id)?), vec![id])));
     groups.extend(apart.collect::<Vec<_>>());
     Ok(groups)
 }
@@ -139,7 +147,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     async fn refresh_catalog(&self) -> Result<bool, Error> {
         let Some(store) = self.inner.store.inspection_store() else { return Ok(false) };
         let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
-        let refreshed = self.inner.catalog.refresh(store, self.inner.sidecars.blocked());
+        let refreshed = self.inner.catalog.refresh(store, Box::pin(self.notes()));
         Ok(timeout(limit, refreshed).await.map_err(|_| Error::Timeout(limit))??)
     }
 
@@ -163,9 +171,28 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// The state of a repository that was just read.
     #[doc(hidden)]
-    #[must_use]
-    pub fn repository_state(&self, facts: &ElectionFacts) -> RepositoryState {
-        RepositoryState::of(facts).with_blocked(facts.repository, &self.inner.sidecars.blocked())
+    pub async fn repository_state(&self, facts: &ElectionFacts) -> RepositoryState {
+        RepositoryState::of(facts).with_notes(&self.notes().await.remove(&facts.repository).unwrap_or_default())
+    }
+
+    async fn notes(&self) -> Notes {
+        let mut notes = Notes::new();
+        let mut add = |repository, note| notes.entry(repository).or_default().push(note);
+        for (repository, storage) in self.inner.sidecars.blocked() {
+            add(repository, Note::Blocked(storage));
+        }
+        for stall in self.stalls().await {
+            if let Some(repository) = stall.repository {
+                add(repository, Note::Stalled);
+            }
+        }
+        if let Some(store) = self.inner.store.placement_store() {
+            // Without its move a repository only counts as under-replicated.
+            for started in self.within(store.moves_next(None, 0)).await.unwrap_or_default() {
+                add(started.planned.repository, Note::MovesTo(started.planned.copies));
+            }
+        }
+        notes
     }
 
     /// The states of all repositories by primary and up-to-date replicas; `None`: the store has no index.
@@ -198,7 +225,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     ) -> Result<BTreeMap<RepositoryId, RepositoryState>, Error> {
         let mut states = BTreeMap::new();
         if let Some(store) = self.inner.store.inspection_store().filter(|_| !ids.is_empty()) {
-            for group in self.within(read_some(store, ids, &self.inner.sidecars.blocked())).await? {
+            for group in self.within(read_some(store, ids, &self.notes().await)).await? {
                 states.extend(group.repositories.into_iter().map(|id| (id, group.state.clone())));
             }
         }
