@@ -13,8 +13,10 @@ mod import;
 mod parent;
 mod placement;
 mod process;
+mod recovery;
 use quorate_test_postgres::server;
 mod sidecars;
+mod site;
 #[cfg(feature = "otlp")]
 mod spans;
 mod stored;

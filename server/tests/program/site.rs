@@ -92,7 +92,8 @@ impl Site {
         let listen = self.address(name);
         let behind = SocketAddr::new(listen.ip(), listen.port() + 10);
         until("the former service has ended", || TcpStream::connect(behind).is_err());
-        let sidecar = format!("quorate sidecar --name={name} --listen={listen} --data={name}/quorate --service=tcp://{behind}");
+        let sidecar =
+            format!("quorate sidecar --name={name} --listen={listen} --data={name}/quorate --service=tcp://{behind}");
         self.start(name, &format!("{sidecar} -- quorate storage --plain --name=any --listen={behind} --data={name}"));
     }
 

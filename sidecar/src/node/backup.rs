@@ -48,6 +48,10 @@ async fn serve(node: &Node, mut incoming: Streaming<Bytes>, chunks: mpsc::Sender
     if node.membership.log() != log {
         return Err(Status::failed_precondition("it is another node, or has another disk, than the database says"));
     }
+    // This call does not pass the fence, which would check its cluster.
+    if node.membership.identity.predates_recovery(route.claim.epoch) {
+        return Err(Status::failed_precondition("it was recovered into another database"));
+    }
     let claim = route.claim.clone();
     if !restores {
         // A supervisor of version 1 ends its stream instead.
