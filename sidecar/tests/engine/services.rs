@@ -143,3 +143,19 @@ async fn equal_writes_that_each_meet_a_killed_service_all_succeed() {
         cluster.settle("a").await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_gets_the_rotated_authorization() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "Bearer old\n").unwrap();
+    let secret = quorate::config::Secret::from_file(file.path()).unwrap();
+    let cluster = cluster_with(|options| options.authorization_file = Some(secret)).await;
+    let seen = || cluster.nodes[1].service.last_write.lock().unwrap()["authorization"].clone();
+    std::fs::write(&file, "Bearer new\nBearer old\n").unwrap();
+    until("a replica's write carries the first line", async || {
+        cluster.append("a", "next").await;
+        cluster.settle("a").await;
+        seen() == "Bearer new"
+    })
+    .await;
+}
