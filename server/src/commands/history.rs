@@ -16,6 +16,8 @@ use std::time::Duration;
 const LISTED_MAX: usize = 1_000;
 /// The same for one repository, without `--since` and `--until`.
 const OF_REPOSITORY_MAX: usize = 100;
+/// How far the history goes back.
+const KEPT: Duration = Duration::from_secs(365 * 86_400);
 
 /// What happened, newest first: failovers, node verdicts and operations
 #[derive(Debug, clap::Args)]
@@ -33,7 +35,7 @@ pub(super) struct History {
     /// Only later changes: a time ago such as 30d, or a local time such as 2026-12-24 or '2026-12-24 08:00'
     #[arg(long, value_name = "TIME", value_parser = parse_ago)]
     since: Option<Duration>,
-    /// Only earlier changes
+    /// Only earlier changes. Without --since: the last 1,000 before this time
     #[arg(long, value_name = "TIME", value_parser = parse_ago)]
     until: Option<Duration>,
     /// Only changes of this kind. Records of repositories are listed only with `repository`
@@ -109,12 +111,10 @@ async fn history(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Trouble> {
-    let since_ms = since.map_or(86_400_000, millis);
+    let since_ms = millis(since.unwrap_or(if until.is_some() { KEPT } else { Duration::from_secs(86_400) }));
     if until.is_some_and(|until| millis(until) >= since_ms) {
-        return Err(Trouble::new(
-            Exit::Usage,
-            "--until is not allowed: it must be later than --since, by default a day ago",
-        ));
+        let earliest = if since.is_some() { "--since" } else { "365 days ago, where the history ends" };
+        return Err(Trouble::new(Exit::Usage, format!("--until is not allowed: it must be later than {earliest}")));
     }
     let named = node.as_ref();
     let kind = kind.map(|kind| match kind {
@@ -146,7 +146,7 @@ async fn history(
         let rows = answer.data.iter().map(row).collect();
         with_times(Rows { header, rows }, answer.data.iter().map(|one| one.change.age_ms), printer)
     };
-    let within = if since.is_none() { DAY } else { "in that time" };
+    let within = if since.is_none() && until.is_empty() { DAY } else { "in that time" };
     let none = || format!("Nothing changed {within}.\n");
     let answer = printer.answer(&answer, rows, |_, table| if table.is_empty() { none() } else { table })?;
     if answer.data.len() >= LISTED_MAX {

@@ -1,4 +1,4 @@
-//! The commands, one file each: its arguments, its request and its output. The lists below are in the order of `--help`.
+//! The commands, one file each: its arguments, its request and its output. `help.rs` groups them by task.
 
 mod accept_dataloss;
 mod add_node;
@@ -14,6 +14,7 @@ mod dev;
 mod drain;
 mod events;
 mod explain;
+mod help;
 mod history;
 mod init;
 mod man;
@@ -55,7 +56,7 @@ use crate::cli::{
     client::Connection,
     print::{Output, note},
 };
-use clap::{CommandFactory as _, Parser};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use std::process::ExitCode;
 
 /// Declares a list of commands. Each is a struct of arguments with a method `run`.
@@ -148,7 +149,7 @@ commands! {
 }
 
 group! {
-    /// Records of repositories. Only `restore`, `resync`, `move`, `remove-replica` and `remove --data` change files
+    /// Add, list, back up, restore, move and remove repositories
     Repo, RepoCommand:
     repo::add => Add,
     repo::rename => Rename,
@@ -193,7 +194,9 @@ struct Arguments {
 }
 
 pub(crate) fn run() -> ExitCode {
-    let Arguments { command, connection, output } = Arguments::parse();
+    let matches = help::grouped(Arguments::command()).get_matches();
+    let Arguments { command, connection, output } =
+        Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let ended = command.run(&Cli { connection, output, definition: Arguments::command });
     ended.inspect_err(|trouble| note(&trouble.text)).unwrap_or_else(|trouble| trouble.exit).into()
 }
