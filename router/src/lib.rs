@@ -31,7 +31,7 @@
 //! | `target`, `port`, `keys`, `waiting` | the repository of a call; the listener; the table `[router]`; the router's status |
 //! | `options`, `decision` | the settings; whether to retry, wait, acknowledge or fail, as pure functions |
 //! | `metadata`, `guess` | what nodes are told; which methods write, by their names |
-//! | `refusal` | errors with their reasons |
+//! | `refusal`, `traffic` | errors with their reasons; the calls of the last minutes |
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::todo, clippy::dbg_macro)]
@@ -60,6 +60,8 @@ mod service;
 mod sidecar;
 mod standard;
 mod target;
+#[doc(hidden)] // For the page.
+pub mod traffic;
 mod waiting;
 mod write;
 
@@ -108,6 +110,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct Router {
     address: SocketAddr,
     waiting: Arc<Waiting>,
+    traffic: Arc<traffic::RecentTraffic>,
     phase: watch::Sender<Phase>,
     /// Closed when all threads have ended.
     ended: mpsc::Receiver<()>,
@@ -142,7 +145,7 @@ impl Router {
             })?;
         }
         tracing::info!(%address, threads, "the router is served");
-        Ok(Router { address, waiting: shared.waiting, phase, ended })
+        Ok(Router { address, waiting: shared.waiting, traffic: shared.traffic, phase, ended })
     }
 
     /// Where clients connect.
@@ -161,6 +164,12 @@ impl Router {
     #[must_use]
     pub fn waiting(&self) -> Arc<Waiting> {
         Arc::clone(&self.waiting)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn traffic(&self) -> Arc<traffic::RecentTraffic> {
+        Arc::clone(&self.traffic)
     }
 
     /// Accepts no more calls, and returns when those in progress have ended. Ends reads after 5 seconds, and writes after 20 with

@@ -89,6 +89,7 @@ impl Service {
         };
         let span = Span::server(head.uri.path(), &mut head.headers);
         let mut record = Record::new(calls.supervisor.meter().clone(), span, kind);
+        record.count_in(&calls.traffic, deadline);
         let found = async {
             if kind == Traffic::Write {
                 metadata::check_request_id(&head.headers)?;

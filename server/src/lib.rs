@@ -25,7 +25,7 @@
 //! |---|---|
 //! | `api` | routes and their handlers |
 //! | [`operations`] | what operators change: checked, carried out once, and recorded |
-//! | `observer` | reads the cluster's state, at most once a second for all clients together |
+//! | `observer`, `trends` | reads the cluster's state, at most once a second for all clients together; follows calls, rebuilds and sizes |
 //! | `overview` | turns that state into responses and sentences, without any input or output |
 //! | `facts`, `history`, `target` | that state as values; recorded operations; the repository or node of a request |
 //! | `refusal` | errors with their HTTP status |
@@ -52,6 +52,7 @@ mod response;
 mod target;
 #[doc(hidden)] // For the command line.
 pub mod text;
+mod trends;
 pub mod words;
 
 pub use access::{Access, Caller, Role};

@@ -29,6 +29,7 @@ mod settings;
 mod sidecars;
 mod stop;
 mod streams;
+mod trends;
 mod weak;
 mod wiring;
 mod write_groups;

@@ -339,6 +339,14 @@ pub const PLACEMENT_UNPLACED: Metric = Metric {
     labels: &[],
     help: "Replicas that must move and that no node can take, by this supervisor's last plan",
 };
+/// When the data was last backed up.
+pub const LAST_BACKUP: Metric = Metric {
+    name: "quorate_last_backup_timestamp_seconds",
+    kind: Kind::Gauge,
+    labels: &["virtual_storage"],
+    help: "Unix time of the oldest snapshot in the last complete backup of all repositories; 0: none was recorded \
+           within a year; absent without sidecars",
+};
 /// Transfers by outcome.
 pub const REPLICATIONS: Metric = Metric {
     name: "quorate_replications_total",
@@ -458,6 +466,7 @@ pub const ALL: &[&Metric] = &[
     &PLACEMENT_MOVES,
     &PLACEMENT_MOVE_BYTES,
     &PLACEMENT_UNPLACED,
+    &LAST_BACKUP,
     &STORE_OPERATION,
     &STORE_ERRORS,
     &ACTOR_RESTARTS,

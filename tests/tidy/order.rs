@@ -16,7 +16,7 @@ const ORDERS: &[(&str, &[&str])] = &[
             "target port keys waiting",
             "options decision",
             "metadata guess",
-            "refusal background certificate",
+            "refusal traffic background certificate",
         ],
     ),
     ("router/src/call/", &["context", PARENT, "response", "create failing nodes progress record replay"]),
@@ -33,7 +33,7 @@ const ORDERS: &[(&str, &[&str])] = &[
             // The library.
             "api",
             "operations probes",
-            "observer explain direct",
+            "observer trends explain direct",
             "overview",
             "facts history target",
             "refusal",
@@ -46,14 +46,14 @@ const ORDERS: &[(&str, &[&str])] = &[
         &[
             "routes",
             "feed repositories",
-            "copies events history import lists moves operations overview page snapshots",
+            "activity copies events history import lists moves operations overview page snapshots",
             PARENT,
             "body changes openapi",
         ],
     ),
     (
         "server/src/operations/",
-        &["cluster", "zones", "drain", "jobs placement primaries removal repositories sidecars", "requests"],
+        &["cluster", "zones", "drain", "backups jobs placement primaries removal repositories sidecars", "requests"],
     ),
     ("server/src/overview/", &["status", "copies placement repositories", "nodes sidecars stalls", "problem"]),
 ];

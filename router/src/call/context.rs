@@ -16,6 +16,7 @@ use crate::{
     metadata::{self, PATH_KEY, Route, encoded},
     options::RouterOptions,
     refusal,
+    traffic::RecentTraffic,
     waiting::Waiting,
 };
 use futures_util::future::{OptionFuture, pending};
@@ -45,6 +46,7 @@ pub(crate) struct Shared {
     pub(crate) creations: Arc<Creations>,
     pub(crate) failing: Arc<FailingPrimaries>,
     pub(crate) waiting: Arc<Waiting>,
+    pub(crate) traffic: Arc<RecentTraffic>,
     pub(crate) buffered: BufferedTotal,
     pub(crate) phases: watch::Receiver<Phase>,
 }
@@ -61,6 +63,7 @@ impl Shared {
             failing: Arc::new(FailingPrimaries::new(supervisor.clone(), background.clone(), &options)),
             waiting: Arc::new(Waiting::new(supervisor.meter().clone())),
             supervisor,
+            traffic: Arc::default(),
             options: Arc::new(options),
             background,
             buffered: BufferedTotal::default(),

@@ -1,11 +1,12 @@
 //! What the metrics and the trace say about one call.
 
+use crate::traffic::RecentTraffic;
 use quorate::{
     rules::{health::error_tracker::Traffic, ids::NodeId},
     telemetry::{Meter, metrics},
     transport::grpc::span::Span,
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -21,6 +22,8 @@ pub(crate) struct Record {
     added: Duration,
     /// Whether an attempt has failed.
     is_retried: bool,
+    traffic: Option<Arc<RecentTraffic>>,
+    deadline: Option<Instant>,
 }
 
 impl Record {
@@ -37,7 +40,15 @@ impl Record {
             node: None,
             added: Duration::ZERO,
             is_retried: false,
+            traffic: None,
+            deadline: None,
         }
+    }
+
+    /// For a call of a client.
+    pub(crate) fn count_in(&mut self, traffic: &Arc<RecentTraffic>, deadline: Option<Instant>) {
+        self.traffic = Some(Arc::clone(traffic));
+        self.deadline = deadline;
     }
 
     /// The call is sent to this node.
@@ -68,6 +79,12 @@ impl Record {
 
     pub(crate) fn end(&mut self, code: Code) {
         std::mem::take(&mut self.span).end(code);
+        if let Some(traffic) = self.traffic.take() {
+            // A client's timer starts earlier, so it cancels the call just before the deadline passes here.
+            let is_near = |deadline: Instant| self.arrived.elapsed() >= (deadline - self.arrived) / 10 * 9;
+            let has_timed_out = code == Code::Cancelled && self.deadline.is_some_and(is_near);
+            traffic.record(self.arrived, if has_timed_out { Code::DeadlineExceeded } else { code });
+        }
         let meter = self.meter.take();
         let Some(to) = meter.as_ref().and_then(Meter::recorder) else { return };
         let (virtual_storage, storage) =

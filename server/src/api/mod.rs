@@ -1,5 +1,6 @@
 //! The HTTP API as an actix-web scope.
 
+mod activity;
 mod body;
 mod changes;
 mod copies;
@@ -23,10 +24,11 @@ use crate::{
     access::{self, Access, Caller, Role},
     model::{Answer, Source, VERSION},
     observer::{Observer, Snapshot},
-    operations::Jobs,
+    operations::{Jobs, measure_backups},
     probes::EventLoop,
     refusal::Refusal,
     response, text,
+    trends::Trends,
     words::millis,
 };
 use actix_web::{HttpRequest, HttpResponse};
@@ -53,6 +55,7 @@ const READ_QUEUE_MAX: Duration = Duration::from_secs(1);
 pub struct Api<C> {
     supervisor: Supervisor<C>,
     observer: Observer,
+    trends: Arc<Trends>,
     event_loop: EventLoop,
     metrics: Option<Arc<Registry>>,
     access: Access,
@@ -72,6 +75,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
         let reading = Arc::new(Semaphore::new(READS_MAX));
         let (jobs, writes) = (Jobs::new(observer.clone())?, Background::start("quorate-writes", 0)?);
         Ok(Self {
+            trends: Trends::start(&supervisor, &observer.reads),
             supervisor,
             observer,
             event_loop,
@@ -93,12 +97,14 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
     /// Also serves these metrics, under `/metrics`.
     #[must_use]
     pub fn with_metrics(self, registry: Arc<Registry>) -> Self {
+        self.observer.reads.spawn(measure_backups(self.supervisor.clone()));
         Self { metrics: Some(registry), ..self }
     }
 
     /// Also shows what waits in this router.
     #[must_use]
     pub fn with_router(self, router: &Router) -> Self {
+        _ = self.trends.traffic.set(router.traffic());
         self.observer.watch_router(router.waiting());
         self
     }

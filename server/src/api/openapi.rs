@@ -55,6 +55,9 @@ use utoipa::OpenApi;
         model::PlacementRequest,
         model::Resync,
         model::Verification,
+        model::Activity,
+        model::CompletedBackup,
+        model::LastBackup,
         model::FullFailure,
         operations::OperationRequest,
         operations::OperationReport,
@@ -208,7 +211,7 @@ const CHANGE: &[u16] = &[400, 401, 403, 404, 408, 409, 413, 429, 503, 504];
 
 #[rustfmt::skip]
 const ROUTES: &[Route] = &[
-    Route { method: "get", path: "/api/v1/overview", operation: "getOverview", does: "Everything that the page shows", parameters: &[], body: None, answer: one("OverviewAnswer", "Overview"), errors: MEMORY },
+    Route { method: "get", path: "/api/v1/overview", operation: "getOverview", does: "The state that the page shows", parameters: &[], body: None, answer: one("OverviewAnswer", "Overview"), errors: MEMORY },
     Route { method: "get", path: "/api/v1/status", operation: "getStatus", does: "Whether users are affected, by what, and what to do", parameters: &[], body: None, answer: one("StatusAnswer", "Status"), errors: MEMORY },
     Route { method: "get", path: "/api/v1/nodes", operation: "listNodes", does: "All nodes with votes and reasons, those with problems first", parameters: &[], body: None, answer: list("NodesAnswer", "Node"), errors: MEMORY },
     Route { method: "get", path: "/api/v1/nodes/{storage}", operation: "getNode", does: "The nodes of this name, one for each virtual storage that has it", parameters: &[text("storage", "the storage name"), text("virtual_storage", "only this virtual storage")], body: None, answer: list("NodesAnswer", "Node"), errors: SELECTED },
@@ -234,7 +237,10 @@ const ROUTES: &[Route] = &[
     Route { method: "post", path: "/api/v1/zones", operation: "changeZone", does: "Says in which zone a node is, or drains all nodes of a zone. Planned, carried out and retried like an operation. Needs the role `operator`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("ZoneRequest"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "post", path: "/api/v1/placement", operation: "changePlacement", does: "Adds, decommissions or removes a node, moves replicas, or erases a repository. Planned, carried out and retried like an operation; the moves follow. Needs the role `operator`, or `admin`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("PlacementRequest"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
     Route { method: "get", path: "/api/v1/moves", operation: "getMoves", does: "What each node holds, which replicas move, and what is stuck", parameters: &[], body: None, answer: one("PlacementAnswer", "Placement"), errors: DATABASE },
-    Route { method: "get", path: "/api/v1/snapshot", operation: "backUpRepository", does: "The service's export of a repository behind sidecars, followed by the 32 bytes of its SHA-256. Check them: a later error only cuts the body off. Needs the role `admin`", parameters: REPOSITORY, body: None, answer: one(BYTES, BYTES), errors: &[400, 401, 403, 404, 409, 429, 503] },
+    Route { method: "get", path: "/api/v1/snapshot", operation: "backUpRepository", does: "The service's export of a repository behind sidecars, followed by the 32 bytes of its SHA-256. Check them: a later error only cuts the body off. With its `ETag` in `If-None-Match` the status is 304 if the data is unchanged. Needs the role `admin`", parameters: REPOSITORY, body: None, answer: one(BYTES, BYTES), errors: &[400, 401, 403, 404, 409, 429, 503] },
     Route { method: "put", path: "/api/v1/snapshot", operation: "restoreRepository", does: "Replaces a repository's data by such a snapshot, and adds the repository if it is missing. After 504 the outcome is unknown; after other errors the data is unchanged. Needs the role `admin`", parameters: &[text("path", "the repository's path; required"), text("virtual_storage", "only needed if there are several"), text("reason", "why, for the history; required"), Parameter { name: "dry_run", kind: Kind::Boolean, does: "only check the parameters, and name the cluster in the header `Quorate-Cluster`" }], body: Some(BYTES), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
+    Route { method: "get", path: "/api/v1/backups", operation: "listLastBackups", does: "The age of the last complete backup of each virtual storage with sidecars", parameters: &[], body: None, answer: list("LastBackupsAnswer", "LastBackup"), errors: DATABASE },
+    Route { method: "post", path: "/api/v1/backups", operation: "recordBackup", does: "Records a complete backup, also one of another tool. Planned, carried out and retried like an operation. Needs the role `admin`", parameters: &[Parameter { name: "Idempotency-Key", kind: Kind::IdempotencyKey, does: "a new UUID; the same one to retry the request" }], body: Some("CompletedBackup"), answer: one("OperationAnswer", "OperationReport"), errors: CHANGE },
+    Route { method: "get", path: "/api/v1/activity", operation: "getActivity", does: "This router's calls of the last 15 minutes, the progress of rebuilds, and the largest repositories", parameters: &[], body: None, answer: one("ActivityAnswer", "Activity"), errors: MEMORY },
     Route { method: "get", path: "/api/v1/events", operation: "streamEvents", does: "Server-sent events of type `overview`: the current state, then a new one at least every second", parameters: &[], body: None, answer: one("OverviewAnswer", "Overview"), errors: &[401, 429] },
 ];

@@ -1,11 +1,11 @@
 //! Every path of the API, with its handler.
 
 use super::{
-    Api, copies, events, feed, history, import, lists, moves, openapi, operations, overview, page, repositories,
-    snapshots,
+    Api, activity, copies, events, feed, history, import, lists, moves, openapi, operations, overview, page,
+    repositories, snapshots,
 };
 use crate::{
-    model::{PlacementRequest, ReplicaRemoval, Resync, Verification, ZoneRequest},
+    model::{CompletedBackup, PlacementRequest, ReplicaRemoval, Resync, Verification, ZoneRequest},
     operations::OperationRequest,
     probes::{self, Probed},
     refusal::{self, Refusal},
@@ -49,6 +49,11 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
             .service(
                 at("/snapshot", web::get().to(snapshots::backup::<C>)).route(web::put().to(snapshots::restore::<C>)),
             )
+            .service(
+                at("/backups", get().to(snapshots::last::<C>))
+                    .route(web::post().to(operations::start::<C, CompletedBackup>)),
+            )
+            .service(at("/activity", get().to(activity::activity::<C>)))
             .service(at("/placement", web::post().to(operations::start::<C, PlacementRequest>)))
             .service(at("/removals", web::post().to(operations::start::<C, ReplicaRemoval>)))
             .service(at("/resyncs", web::post().to(operations::start::<C, Resync>)))

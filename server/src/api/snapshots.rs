@@ -6,14 +6,14 @@ use crate::{
     checksum::{CLUSTER_HEADER, Checker},
     history::Stored,
     model::{Lookup, Source},
-    operations::{OperationReport, OperationState, check_texts, parsed},
+    operations::{OperationReport, OperationState, check_texts, last_backups, parsed},
     refusal::Refusal,
     target,
     words::quoted,
 };
 use actix_web::{
-    HttpRequest, HttpResponse, ResponseError as _,
-    http::header::{self, HeaderName, HeaderValue},
+    HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _,
+    http::header::{self, HeaderName, HeaderValue, IfNoneMatch},
     web::{self, Bytes},
 };
 use aws_lc_rs::digest::{Context, SHA256};
@@ -26,6 +26,7 @@ use quorate::{
     rules::{
         election::Target,
         ids::{RelativePath, VirtualStorage},
+        sidecar::ExportStart,
     },
     store::NewOperation,
 };
@@ -49,6 +50,15 @@ fn refusal(error: Error) -> Refusal {
     }
 }
 
+/// `GET /api/v1/backups`
+pub(super) async fn last<C: Clone + Send + Sync + 'static>(
+    api: web::Data<Api<C>>,
+    request: HttpRequest,
+) -> Result<HttpResponse, Refusal> {
+    api.admit(&request, Role::Viewer)?;
+    api.read(|supervisor| async move { last_backups(&supervisor).await }).await
+}
+
 /// `GET /api/v1/snapshot`
 pub(super) async fn backup<C: Clone + Send + Sync + 'static>(
     api: web::Data<Api<C>>,
@@ -58,8 +68,24 @@ pub(super) async fn backup<C: Clone + Send + Sync + 'static>(
     let actor = api.admit(&request, Role::Admin)?.name;
     let (supervisor, target) = (api.supervisor.clone(), wanted.target(&api.supervisor)?);
     tracing::info!(actor, repository = ?target, "a backup is taken");
-    let chunks = api.jobs.thread.run(async move { supervisor.backup(&target).await }).await;
-    let mut chunks = chunks.ok_or(Error::Stopped).flatten().map_err(refusal)?.fuse();
+    let known = match request.get_header() {
+        Some(IfNoneMatch::Items(tags)) => tags.first().map(|tag| tag.tag().to_owned()),
+        Some(IfNoneMatch::Any) | None => None,
+    };
+    let begun = api.jobs.thread.run(async move { supervisor.backup_unless(&target, known).await }).await;
+    let (start, chunks) = begun.ok_or(Error::Stopped).flatten().map_err(refusal)?;
+    let mut response = HttpResponse::Ok();
+    match start {
+        ExportStart::Unchanged => return Ok(HttpResponse::NotModified().finish()),
+        // Weak, because two exports of the same data need not have the same bytes.
+        ExportStart::Data { version: Some(version) } => {
+            _ = response.insert_header((header::ETAG, format!("W/\"{version}\"")))
+        }
+        // The chunks have the error, with the name of the node.
+        ExportStart::Data { version: None } | ExportStart::Rejected(_) => {}
+    }
+
+    let mut chunks = chunks.fuse();
     // Only until then can an error have a status and a text.
     let first = chunks.try_next().await.map_err(refusal)?;
     let chunks = stream::iter(first.map(Ok)).chain(chunks);
@@ -70,7 +96,7 @@ pub(super) async fn backup<C: Clone + Send + Sync + 'static>(
         hash.update(&chunk);
         Ok(Some((chunk.into(), Some((chunks, hash)))))
     });
-    Ok(HttpResponse::Ok()
+    Ok(response
         .insert_header((header::CACHE_CONTROL, "no-store"))
         .content_type("application/octet-stream")
         .streaming(body))
@@ -149,8 +175,27 @@ async fn replace<C: Clone + Send + Sync + 'static>(
     chunks: BoxStream<'static, Vec<u8>>,
 ) -> Result<(), Refusal> {
     let target = Target::Path(of.clone(), path.clone());
-    if let Err(Error::RepositoryNotFound) = at.repository(&target).await {
+    let is_missing = matches!(at.repository(&target).await, Err(Error::RepositoryNotFound));
+    if is_missing {
         at.repository_create(&at.empty_repository(&of, path)?).await.map_err(refusal)?;
     }
+
+    // A new repository gets its other replicas by an export. If the service rejects that, there will never be a write quorum.
+    if is_unwritten(at, &target).await?
+        && let Ok((ExportStart::Rejected(why), _)) = at.backup_unless(&target, None).await
+    {
+        // The empty repository would fail every later backup.
+        if is_missing && is_unwritten(at, &target).await? {
+            let repository = at.repository(&target).await?.facts.repository;
+            let fence = at.primary(&target).await?.fence();
+            at.repository_delete(repository, fence.as_ref()).await?;
+        }
+        return Err(Refusal::conflict(format!("nothing was restored, because the service rejects this path: {why}")));
+    }
     at.restore(&target, chunks).await.map_err(refusal)?.map_err(Refusal::unknown)
+}
+
+/// Whether no call to the repository has been acknowledged yet.
+async fn is_unwritten<C: Clone + Send + Sync + 'static>(at: &Supervisor<C>, target: &Target) -> Result<bool, Refusal> {
+    Ok(at.repository(target).await.map_err(refusal)?.facts.generation.is_some_and(|generation| generation.0 == 0))
 }

@@ -8,7 +8,7 @@ use super::{
 use base64::{Engine, prelude::BASE64_STANDARD as STANDARD};
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::{
-    Request, Response, StatusCode,
+    HeaderMap, Request, Response, StatusCode,
     body::{Bytes, Incoming},
     client::conn::http1,
     header,
@@ -56,9 +56,18 @@ pub(crate) struct Connection {
     token_file: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsFlags,
-    /// Request timeout, in seconds
-    #[arg(long, global = true, default_value_t = 3.0, value_name = "SECONDS")]
-    timeout: f64,
+    /// Request timeout: seconds, or a time such as 20s or 2m
+    #[arg(long, global = true, default_value = "3", value_parser = parse_timeout, value_name = "SECONDS")]
+    timeout: Duration,
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => humantime::parse_duration(text).ok(),
+    };
+    let allowed = timeout.filter(|timeout| !timeout.is_zero() && *timeout <= Duration::from_secs(3_600));
+    allowed.ok_or_else(|| format!("{text:?} is not allowed: it must be above 0 and at most 1h, as in 20 or 20s"))
 }
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
@@ -80,19 +89,13 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(connection: &Connection) -> Result<Client, Trouble> {
         let usage = |text: String| Trouble::new(Exit::Usage, text);
-        if !(connection.timeout > 0.0 && connection.timeout <= 3_600.0) {
-            return Err(usage(format!(
-                "--timeout {} is not allowed: it must be above 0 and at most 3600",
-                connection.timeout
-            )));
-        }
         let token = match &connection.token_file {
             None => std::env::var("QUORATE_TOKEN").ok().map(Secret::new),
             Some(file) => Some(
                 Secret::from_file(file).map_err(|error| usage(format!("--token-file {}: {error}", file.display())))?,
             ),
         };
-        let limit = Duration::from_secs_f64(connection.timeout);
+        let limit = connection.timeout;
         let has_tls = connection.server.iter().any(|server| server.starts_with("https://"));
         let tls = has_tls.then(|| connection.tls.connector()).transpose().map_err(|error| usage(error.to_string()))?;
         let is_allowed = |server: &&String| {
@@ -147,6 +150,11 @@ impl Client {
         key: &str,
     ) -> Result<Response<Incoming>, Trouble> {
         let deadline = Instant::now() + self.limit;
+        let mut headers = HeaderMap::new();
+        if !key.is_empty() {
+            let invalid = |_| Trouble::new(Exit::Usage, format!("the idempotency key {key:?} is not allowed"));
+            headers.insert("idempotency-key", key.parse().map_err(invalid)?);
+        }
         let mut failures: Vec<String> = Vec::new();
         let servers =
             self.servers.iter().enumerate().cycle().skip(self.last.load(Ordering::Relaxed)).take(self.servers.len());
@@ -158,7 +166,7 @@ impl Client {
             let until = Instant::now() + share;
             let path = format!("/api/v1/{path}");
             let body = Body::new(Full::new(body.clone()).map_err(|never| match never {}));
-            let mut sent = pin!(self.send(server, (method, &path), body, key));
+            let mut sent = pin!(self.send(server, (method, &path), body, headers.clone()));
             let mut answer = timeout_at(until, &mut sent).await;
             // A slow answer would be as slow elsewhere.
             if answer.is_err() && others > 0 && self.is_alive(server, ALIVE_WITHIN).await {
@@ -185,7 +193,13 @@ impl Client {
 
     /// Sends or fetches a snapshot at the supervisor that answered last. That has the deadlines, so this waits as long as it lives.
     /// Without its verdict, the error is [`Exit::Unknown`].
-    pub(crate) async fn transfer(&self, method: &str, path: &str, body: Body) -> Result<Incoming, Trouble> {
+    pub(crate) async fn transfer(
+        &self,
+        method: &str,
+        path: &str,
+        headers: HeaderMap,
+        body: Body,
+    ) -> Result<Response<Incoming>, Trouble> {
         let (server, path) = (&self.servers[self.last.load(Ordering::Relaxed)], format!("/api/v1/{path}"));
         let silent = async {
             sleep(SILENCE).await;
@@ -194,7 +208,7 @@ impl Client {
             }
         };
         let response = tokio::select! {
-            response = self.send(server, (method, &path), body, "") => response,
+            response = self.send(server, (method, &path), body, headers) => response,
             () = silent => Err("it does not answer".into()),
         };
         let response = response
@@ -202,12 +216,12 @@ impl Client {
         let is_server_error = response.status().is_server_error();
         match accepted(response, self.limit).await {
             Err(why) if is_server_error && !why.retryable => Err(Trouble::new(Exit::Unknown, why.text)),
-            response => response.map(Response::into_body),
+            response => response,
         }
     }
 
     async fn is_alive(&self, server: &str, within: Duration) -> bool {
-        let answer = timeout(within, self.send(server, ("GET", "/livez"), Body::default(), "")).await;
+        let answer = timeout(within, self.send(server, ("GET", "/livez"), Body::default(), HeaderMap::new())).await;
         answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.status().is_success()))
     }
 
@@ -216,7 +230,7 @@ impl Client {
         server: &str,
         (method, path): (&str, &str),
         body: Body,
-        key: &str,
+        headers: HeaderMap,
     ) -> Result<Response<Incoming>, Box<dyn std::error::Error + Send + Sync>> {
         let Connected { io, host, prefix, proxy } = connect(server, self.tls.as_ref()).await?;
         let is_socket = !server.starts_with("http");
@@ -236,8 +250,8 @@ impl Client {
                 token.iter().fold(request, |request, token| request.header(TOKEN_HEADER, token.as_str()))
             }
         };
-        if !key.is_empty() {
-            request = request.header("Idempotency-Key", key);
+        for (name, value) in &headers {
+            request = request.header(name, value);
         }
         if let Some(person) =
             std::env::var("SUDO_USER").or_else(|_| std::env::var("DOAS_USER")).ok().filter(|_| is_socket)
@@ -339,7 +353,7 @@ pub(crate) async fn next_event(body: &mut Incoming, text: &mut Vec<u8>) -> Resul
 /// Turns an error of the API into that of this program.
 async fn accepted(response: Response<Incoming>, limit: Duration) -> Result<Response<Incoming>, Trouble> {
     let status = response.status();
-    if status.is_success() {
+    if status.is_success() || status == StatusCode::NOT_MODIFIED {
         return Ok(response);
     }
     let body =

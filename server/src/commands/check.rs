@@ -9,18 +9,20 @@ use crate::daemon::load_checked;
 use quorate_server::{
     RouterStatus,
     model::{
-        Answer, AvailabilityCounts, Completeness, FullNode, FullOverview, Level, Placement, Status, SupervisorState,
-        Verdict,
+        Answer, AvailabilityCounts, Completeness, FullNode, FullOverview, LastBackup, Level, Placement, Status,
+        SupervisorState, Verdict,
     },
-    words::count,
+    words::{count, duration, millis, parse_duration},
 };
 use serde::Serialize;
-use std::path::{Path, PathBuf};
+use std::{path::PathBuf, time::Duration};
 
 /// Maximum number of nodes that are named.
 const NAMED_MAX: usize = 5;
 /// Latency of the database above which elections take noticeably longer.
 const SLOW_DATABASE_MS: u64 = 200;
+/// The age at which a daily backup is overdue.
+const BACKUP_OVERDUE: Duration = Duration::from_secs(26 * 3_600);
 
 /// Run every diagnostic once
 #[derive(Debug, clap::Args)]
@@ -29,13 +31,16 @@ pub(super) struct Check {
     /// Also check this configuration file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Fail if the last complete backup is older, as in 8d, or if there is none. Default: only warn, after 26h
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    backup_max_age: Option<Duration>,
     #[command(flatten)]
     watch: Watch,
 }
 
 impl Check {
     pub(super) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
-        cli.read(self.watch, async |client, printer| check(client, printer, self.config.as_deref()).await)
+        cli.read(self.watch, async |client, printer| check(client, printer, &self).await)
     }
 }
 
@@ -49,9 +54,9 @@ struct Finding {
     detail: String,
 }
 
-async fn check(client: &Client, printer: &Printer, config: Option<&Path>) -> Result<Exit, Trouble> {
+async fn check(client: &Client, printer: &Printer, arguments: &Check) -> Result<Exit, Trouble> {
     let mut checks = Vec::new();
-    if let Some(file) = config {
+    if let Some(file) = &arguments.config {
         let problem = load_checked(file).err().map(|trouble| trouble.text);
         checks.push(Finding {
             what: "configuration",
@@ -73,6 +78,8 @@ async fn check(client: &Client, printer: &Printer, config: Option<&Path>) -> Res
     let nodes: Answer<Vec<FullNode>> = decode(&client.get("nodes").await?)?;
     let sidecars = nodes.data.iter().filter(|node| node.version.is_some());
     checks.extend(digests(&Vec::from_iter(sidecars.map(|node| (node.node.storage.as_str(), node.has_digest)))));
+    let backups = client.get("backups").await.and_then(|answer| decode::<Answer<_>>(&answer));
+    checks.push(last_backup(backups.map(|answer| answer.data), arguments.backup_max_age));
     let exit = if checks.iter().all(|check| check.ok) { Exit::Well } else { Exit::Wrong };
     let rows = rows(&checks);
     match printer.output {
@@ -132,7 +139,7 @@ fn of_cluster(
                 None => (true, "none is known".to_owned()),
             },
         ),
-        backup(all.database.stale, completeness),
+        database_records(all.database.stale, completeness),
         check("nodes", named(down, healthy)),
         check("votes", named(disputed.map(|node| node.storage.as_str()).collect(), "supervisors agree".to_owned())),
         check("supervisors", named(silent.collect(), "all vote".to_owned())),
@@ -209,7 +216,7 @@ fn failover(status: &Status) -> (bool, String) {
 }
 
 /// Whether the database is older than its nodes know, as after the restore of a backup.
-fn backup(is_stale: bool, completeness: &Completeness) -> Finding {
+fn database_records(is_stale: bool, completeness: &Completeness) -> Finding {
     let Completeness { compared, unknown, restored, lost, .. } = completeness;
     let (ok, mut detail) = if is_stale {
         (false, "an older backup than its nodes know".to_owned())
@@ -228,7 +235,26 @@ fn backup(is_stale: bool, completeness: &Completeness) -> Finding {
         let restored = count(*restored, "repository was", "repositories were");
         detail.push_str(&format!("; it was older, and {restored} corrected"));
     }
-    Finding { what: "backup", ok, unknown: ok && compared.is_empty(), detail }
+    Finding { what: "database records", ok, unknown: ok && compared.is_empty(), detail }
+}
+
+/// Without `max_age` only advice, because the data may be backed up by other means.
+fn last_backup(backups: Result<Vec<LastBackup>, Trouble>, max_age: Option<Duration>) -> Finding {
+    let oldest = backups.map(|all| all.into_iter().max_by_key(|backup| backup.age_ms.unwrap_or(u64::MAX)));
+    let (is_recent, detail) = match oldest {
+        Err(why) => (false, format!("its age cannot be read: {why}")),
+        Ok(None) => (false, "none is recorded, and `repo backup` needs sidecars".to_owned()),
+        Ok(Some(LastBackup { virtual_storage, age_ms: None, .. })) => {
+            (false, format!("warning: none of {virtual_storage} is recorded. Run `quorate repo backup --all`"))
+        }
+        Ok(Some(LastBackup { virtual_storage, age_ms: Some(age), .. })) => {
+            let is_recent = age <= millis(max_age.unwrap_or(BACKUP_OVERDUE));
+            let warning = if is_recent { "" } else { "warning: " };
+            (is_recent, format!("{warning}the last complete one of {virtual_storage} is {} old", duration(age)))
+        }
+    };
+    let unknown = !is_recent && max_age.is_none();
+    Finding { what: "backup", ok: is_recent || unknown, unknown, detail }
 }
 
 /// A few names, or the number of nodes.
@@ -265,13 +291,13 @@ mod tests {
     }
 
     #[test]
-    fn the_backup_is_unknown_without_records_of_nodes() {
+    fn the_databases_age_is_unknown_without_records_of_nodes() {
         let result = |compared: &[&str], unknown: &[&str], restored, lost: &[i64]| {
             let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
             let mut known = Completeness::default();
             (known.compared, known.unknown) = (names(compared), names(unknown));
             (known.restored, known.lost) = (restored, lost.to_vec());
-            rows(&[backup(false, &known)]).rows.remove(0)[1..].join(": ")
+            rows(&[database_records(false, &known)]).rows.remove(0)[1..].join(": ")
         };
         assert_eq!(result(&["g1", "g2"], &[], 0, &[]), "ok: not older than g1 g2 know");
         assert_eq!(result(&["g1"], &["g2"], 0, &[]), "ok: not older than g1 know; g2 could not be asked");

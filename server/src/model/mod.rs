@@ -3,8 +3,10 @@
 //! Within one `v` fields are added, never changed or removed. Durations are in milliseconds. Names of repositories, nodes
 //! and supervisors, reasons and errors are users' text: escape them wherever they are shown.
 
+mod activity;
 mod additions;
 mod availability;
+mod backups;
 mod copies;
 mod import;
 pub(crate) mod operations;
@@ -13,12 +15,14 @@ mod repositories;
 mod sidecars;
 mod zones;
 
+pub use activity::{Activity, RebuildProgress, RepositorySize, TrafficSample};
 pub use additions::{FullChange, FullNode, FullStatus, HistoryKind};
 pub(crate) use availability::named;
 pub use availability::{
     AssumedQuorum, Availability, AvailabilityCounts, FullExplanation, FullPage, FullRepository, FullWhatIf,
     RepositoryAccess,
 };
+pub use backups::{CompletedBackup, LastBackup};
 pub use copies::{CopyAttempts, ManualCopy, OutdatedReplica, OutdatedReplicaPage, RecordedCopy, ReplicaRemoval};
 pub use import::{FullImport, FullNewRepository, Import, ImportReport, NewRepository, RefusedRepository};
 pub use placement::{

@@ -2,6 +2,7 @@
 //!
 //! Each operation is prepared first, which changes nothing and says what would happen, and then carried out.
 
+mod backups;
 mod cluster;
 mod drain;
 mod jobs;
@@ -14,6 +15,7 @@ mod sidecars;
 mod zones;
 
 pub use crate::model::operations::{Operation, OperationRecord, OperationReport, OperationRequest, OperationState};
+pub(crate) use backups::{last_backups, measure_backups};
 pub(crate) use jobs::Jobs;
 pub(crate) use repositories::is_recorded_from;
 pub(crate) use requests::{Context, Progress, Request, check_texts, parsed};

@@ -14,8 +14,8 @@ use quorate::{
         ids::{EpochLogId, NodeId, RepositoryId},
         quorum::WriteQuorum,
         sidecar::{
-            Check, CheckKind, Command, Details, Doubts, FromSidecar, Report, Roster, SidecarMessage, Sightings,
-            SupervisorMessage, ToSidecar, Versions,
+            BackupCall, Check, CheckKind, Command, Details, Doubts, ExportStart, FromSidecar, Report, Roster,
+            SidecarMessage, Sightings, SupervisorMessage, ToSidecar, Versions,
         },
     },
     store::{Refused, memory::MemoryStore},
@@ -30,6 +30,8 @@ use std::{
     time::Duration,
 };
 
+const EXPORT: &str = r#"{"nonce":0,"start":"Unchanged"}"#;
+
 #[derive(Default)]
 struct Script {
     details: Details,
@@ -37,6 +39,7 @@ struct Script {
     checks: Vec<Check>,
     seen: Roster,
     commands: Vec<Command>,
+    sizes: Vec<(RepositoryId, u64)>,
     results: Vec<SupervisorMessage>,
 }
 
@@ -64,6 +67,11 @@ impl Script {
                 self.commands.push(command);
                 return vec![SidecarMessage::V1(FromSidecar::Done(number, Ok(())))];
             }
+            SupervisorMessage::V1(ToSidecar::Measure(number)) => {
+                return [FromSidecar::Sizes(number, self.sizes.clone()), FromSidecar::Done(number, Ok(()))]
+                    .map(SidecarMessage::V1)
+                    .into();
+            }
             SupervisorMessage::Checked(_) | SupervisorMessage::CheckFailed(_) => self.results.push(message),
             _ => {}
         }
@@ -76,6 +84,16 @@ impl Transport for Sidecars {
 
     fn open(&self, address: &NodeAddress, token: Option<&Secret>) -> Result<Link<u64>, DialError> {
         self.nodes.open(address, token)
+    }
+
+    /// As version 1, which knows no conditions. The export looks like a response to one.
+    fn backup(
+        &self,
+        _: &u64,
+        _: &BackupCall,
+        _: BoxStream<'static, Vec<u8>>,
+    ) -> BoxStream<'static, Result<Vec<u8>, String>> {
+        stream::iter([Ok(EXPORT.into()), Ok(Vec::new())]).boxed()
     }
 
     fn control_stream(
@@ -255,4 +273,23 @@ async fn no_client_acknowledges_for_sidecars() {
         assert!(status == 409 && refused.to_string().contains("on sidecars"), "{refused}");
     }
     assert_eq!(generation().await, before);
+}
+
+#[actix_web::test]
+async fn a_sidecar_of_version_1_is_always_exported() {
+    let (_sidecars, world, repository) = Sidecars::start().await;
+    let target = quorate::rules::election::Target::Id(repository);
+    let (start, chunks) = world.supervisor.backup_unless(&target, Some("known".to_owned())).await.unwrap();
+    assert_eq!(start, ExportStart::Data { version: None });
+    assert_eq!(chunks.map(Result::unwrap).concat().await, EXPORT.as_bytes());
+}
+
+#[actix_web::test]
+async fn the_largest_repositories_leave_out_those_without_a_record() {
+    let (sidecars, world, small) = Sidecars::start().await;
+    let large = RepositoryId(world.create("b").await);
+    world.until("/api/v1/status", |status| status["nodes_healthy"] == 3).await;
+    sidecars.with("g2", |script| script.sizes = vec![(small, 5), (large, 70), (RepositoryId(999), 900)]);
+    let sized = |path, bytes| json!({"virtual_storage": "v", "path": path, "bytes": bytes});
+    world.until("/api/v1/activity", |activity| activity["largest"] == json!([sized("b", 70), sized("a", 5)])).await;
 }

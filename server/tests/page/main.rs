@@ -7,7 +7,7 @@ mod server;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use browser::Browser;
-use overview::{failed_over, failure, healthy, large, moving, node, rename_all};
+use overview::{change, failed_over, healthy, large, moving, node, rebuilding, rename_all};
 use serde_json::{Value, json};
 use server::Server;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 fn open(overview: &Value) -> (Server, Browser) {
     let server = Server::start(overview);
     let mut browser = Browser::open(server.address());
-    browser.until("location.href !== 'about:blank' && document.querySelector('#rest:not([hidden])')");
+    browser.until("location.href !== 'about:blank' && document.querySelector('#traffic:not([hidden])')");
     (server, browser)
 }
 
@@ -39,9 +39,9 @@ fn shows_a_failover_within_a_second_without_a_reload() {
 #[test]
 fn shows_what_each_node_holds_and_what_moves() {
     let (server, mut browser) = open(&moving());
-    let bars = "[...document.querySelectorAll('#loads meter')].map((it) => it.value).join()";
+    let bars = "[...document.querySelectorAll('#nodes meter')].map((it) => it.value).join()";
     browser.until(&format!("{bars} === '1,0.25,0'"));
-    browser.until("loads.innerText.includes('disk 70 % full, leaving')");
+    browser.until("nodes.rows[0].innerText.includes('disk 70 % full, leaving')");
     let moves = "document.querySelector('#replica-moves').innerText";
     browser.until(&format!("{moves}.includes('<b>a</b> moves from g1 to g3') && {moves}.includes('g3 is down')"));
     let mut counted = moving();
@@ -50,6 +50,35 @@ fn shows_what_each_node_holds_and_what_moves() {
     server.send(&counted);
     browser.until(&format!("{bars} === '1,0.5,0' && placement.innerText.includes('No replica moves.')"));
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
+}
+
+#[test]
+fn lists_each_node_once_under_its_zone() {
+    let (_server, mut browser) = open(&rebuilding());
+    let rows = browser.eval("[...nodes.rows].map((it) => it.cells[0].firstChild.textContent).join()");
+    assert_eq!(rows, "Zone rack-a,g1,g4,Zone rack-b,g2,Zone rack-c,g3");
+    for text in ["disk 60 % full", "Primary of 40,114", "40,089 repositories could not be written"] {
+        browser.until(&format!("nodes.rows[4].innerText.includes('{text}')"));
+    }
+    browser.until("rebuilds.innerText.includes('Rebuild of g1: 22,500 of 90,000 replicas moved')");
+    browser.until("rebuilds.querySelector('progress').value === 0.25");
+    browser.until("largest.firstElementChild.textContent === '<img src=x>4.0 GB'");
+    assert!(browser.errors.is_empty(), "{:?}", browser.errors);
+}
+
+#[test]
+fn draws_the_calls_of_fifteen_minutes_and_marks_only_their_failovers() {
+    let mut overview = failed_over();
+    overview["history"].as_array_mut().unwrap().push(change(9_000, "1.9", &json!({"path": "a", "why": "switchover"})));
+    let (_server, mut browser) = open(&overview);
+    let current = "[...charts.querySelectorAll('.last')].map((it) => it.textContent).join(' ')";
+    assert_eq!(browser.eval(current), "1,200 0.6 12 ms");
+    browser.until("[...charts.querySelectorAll('.curve')].every((it) => it.getBBox().width > 850)");
+    // One line, 252 of 900 seconds ago.
+    browser.until("(({ x, width }) => x > 600 && x <= 648 && !width)(charts.querySelector('.failovers').getBBox())");
+    browser.until("legend.textContent.includes('failovers: from g1 4m')");
+    assert_eq!(browser.eval("PLANNED"), json!(quorate::rules::election::PLANNED));
+    assert_eq!(browser.eval(&format!("activity.at -= 60_000; showActivity(); {current}")), "– – –");
 }
 
 /// What the browsers of five years ago did not have.
@@ -108,7 +137,8 @@ fn never_scrolls_horizontally_on_a_phone() {
     browser.size(360, 740);
     for (overview, shown) in [
         (failed_over(), "nodes.rows.length === 3"),
-        (moving(), "loads.children.length === 3"),
+        (moving(), "!placement.hidden"),
+        (rebuilding(), "nodes.rows.length === 7"),
         (large(30), "nodes.rows.length === 30"),
         (large(31), "grid.children.length === 31"),
     ] {
@@ -192,7 +222,7 @@ fn shows_zones_the_name_of_the_cluster_and_where_many_primaries_went() {
     overview["history"][0]["targets"] = json!(["g2", "g3"]);
     let (_server, mut browser) = open(&overview);
     browser.until("cluster.textContent === 'Lisbon' && document.title === '✕ Lisbon'");
-    browser.until("nodes.rows[1].innerText.includes('Zone rack-7') && !nodes.rows[0].innerText.includes('Zone')");
+    browser.until("nodes.rows[3].innerText === 'Zone rack-7' && nodes.rows[0].innerText === 'No zone'");
     browser.until("changes.innerText.includes('40,101 repositories moved from g1 to g2, g3 in 6 s')");
 }
 
@@ -217,11 +247,11 @@ fn the_first_probe_begins_where_its_text_begins() {
 /// The picture in the README. `WRITE_DOCS=1` takes it anew.
 #[test]
 fn the_picture_in_the_readme_can_be_taken_anew() {
-    let mut overview = failed_over();
+    let mut overview = rebuilding();
     overview["cluster"] = json!("production");
     let (_server, mut browser) = open(&overview);
-    browser.size(1280, 920);
     browser.call("Emulation.setScrollbarsHidden", &json!({"hidden": true}));
+    browser.size(1280, 1500);
     browser.scheme("light");
     let taken = browser.call("Page.captureScreenshot", &json!({"format": "png"}));
     let taken = BASE64_STANDARD.decode(taken["data"].as_str().unwrap()).unwrap();
@@ -292,12 +322,13 @@ fn names_stay_text() {
 
 #[test]
 fn focus_selection_scroll_position_and_open_details_survive_an_update() {
-    let many: Vec<Value> = (1..=20).map(|number| failure(&format!("g{number}"), 0)).collect();
+    let many: Vec<Value> =
+        (1..=20).map(|number| change(1_000, &format!("1.{number}"), &json!({"path": "a"}))).collect();
     let mut before = failed_over();
-    before["what_if"] = json!(many);
+    before["history"] = json!(many);
     let (server, mut browser) = open(&before);
     browser.eval(
-        "document.querySelector('.more').open = true;
+        "document.querySelector('#history .more').open = true;
         window.focused = problems.querySelectorAll('button')[1];
         focused.focus();
         getSelection().setBaseAndExtent(nodes.querySelector('.verdict').firstChild, 2, supervisors, 1);
@@ -309,11 +340,11 @@ fn focus_selection_scroll_position_and_open_details_survive_an_update() {
     after["status"]["problems"][0]["text"] = json!("g1 is down for 4m 17s.");
     after["nodes"][0]["verdict"] = json!("undecided");
     after["nodes"].as_array_mut().unwrap().insert(0, node("g0"));
-    after["what_if"].as_array_mut().unwrap().reverse();
+    after["history"].as_array_mut().unwrap().reverse();
     server.send(&after);
     browser.until("nodes.rows.length === 4 && nodes.rows[0].innerText.startsWith('g0')");
     browser.until("problems.firstElementChild.contains(focused) && document.activeElement === focused");
-    browser.until("document.querySelector('.more').open");
+    browser.until("document.querySelector('#history .more').open");
     browser.until("getSelection().toString().startsWith('decided')");
     // The browser keeps in place what is in view, although a row appeared above it.
     browser.until("scrollY >= 300");

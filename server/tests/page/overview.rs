@@ -78,6 +78,52 @@ pub fn moving() -> Value {
     overview
 }
 
+/// Calls around the failover of g1, and its rebuild.
+pub fn activity() -> Value {
+    let sample = |number: u64| {
+        let noise = number * number * 7 % 23;
+        let (calls, errors, p99) = match number {
+            50.. => (6_000, 0, 9_000),
+            49 => (4_400, 20, 110_000),
+            _ => (6_000, 3 + noise % 3, 12_000),
+        };
+        json!({"age_ms": number * 5_000, "calls": calls + noise * 20, "errors": errors, "p99_us": p99 + noise * 150})
+    };
+    let sized = |path, bytes: u64| json!({"virtual_storage": "default", "path": path, "bytes": bytes});
+    json!({
+        "interval_ms": 5_000,
+        "traffic": (0..180).rev().map(sample).collect::<Value>(),
+        "rebuilds": [{
+            "virtual_storage": "default", "storage": "g1", "leaving": false, "total": 90_000, "left": 67_500,
+            "unchanged_ms": 0,
+        }],
+        "largest": [sized("<img src=x>", 4_000_000_000), sized("tenant-7", 1_000_000_000)],
+    })
+}
+
+/// Four nodes in three zones, after g1 failed.
+pub fn rebuilding() -> Value {
+    let mut overview = failed_over();
+    overview["nodes"][2] = node("g3");
+    overview["nodes"].as_array_mut().unwrap().push(node("g4"));
+    overview["status"]["nodes"] = json!(4);
+    overview["status"]["nodes_healthy"] = json!(3);
+    let nodes =
+        [("g1", "rack-a", 67_500), ("g2", "rack-b", 120_344), ("g3", "rack-c", 120_344), ("g4", "rack-a", 52_844)];
+    let loads = nodes.map(|(name, zone, replicas): (_, _, u64)| {
+        json!({
+            "virtual_storage": "default", "storage": name, "zone": zone, "membership": "active", "replicas": replicas,
+            "bytes": replicas * 9_000_000, "disk_percent": replicas / 2_000,
+        })
+    });
+    overview["zones"] = json!(loads);
+    overview["placement"] = json!({"nodes": loads, "moves": []});
+    overview["what_if"] = json!([failure("g2", 40_089), failure("g3", 40_089), failure("g4", 0)]);
+    overview["what_if"][0]["moves"][0]["to"] = json!("g4");
+    overview["what_if"][1]["moves"][1]["to"] = json!("g4");
+    overview
+}
+
 /// A healthy node with 40,114 primaries.
 pub fn node(name: &str) -> Value {
     let vote = |supervisor| json!({"supervisor": supervisor, "opinion": "up", "reason": null});

@@ -1,6 +1,6 @@
 //! A server of the page and of events that the test chooses.
 
-use super::overview::{explanation, node, repository};
+use super::overview::{activity, explanation, node, repository};
 use serde_json::{Value, json};
 use std::{
     io::{BufRead, BufReader, Write},
@@ -78,6 +78,9 @@ fn event(overview: &Value) -> String {
 /// Answers questions about the repositories `group/project-1.git` and `group/project-2.git` and the node g7.
 fn found(path: &str) -> (&'static str, Value) {
     let all = ["group/project-1.git", "group/project-2.git"];
+    if path.ends_with("/activity?") {
+        return ("200 OK", json!({"data": activity()}));
+    }
     if path.contains("/explain?") {
         return ("200 OK", json!({"data": explanation()}));
     }
@@ -118,7 +121,7 @@ fn answer(mut stream: TcpStream, state: &Mutex<State>) {
             }
             "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\nconnection: close\r\n\r\n".to_owned()
         }
-        _ if path.contains("/by-path?") || path.contains("/explain?") || path.contains("/nodes/") => {
+        _ if path.starts_with("/quorate/api/v1/") => {
             let (status, answer) = found(path);
             let answer = answer.to_string();
             let length = answer.len();

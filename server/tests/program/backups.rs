@@ -1,13 +1,17 @@
 //! `repo backup` and `repo restore`, with real sidecars.
 
 use crate::{
+    daily::well,
     process::{Cluster, until},
-    sidecars::{Client, PATH, cluster, data},
+    sidecars::{Client, PATH, cluster, data, dev, primary},
 };
 use std::{
     fs,
     io::{self, Write as _},
-    os::unix::{fs::PermissionsExt as _, net::UnixStream},
+    os::unix::{
+        fs::{MetadataExt as _, PermissionsExt as _},
+        net::UnixStream,
+    },
     path::{Path, PathBuf},
 };
 use tonic::Code;
@@ -97,6 +101,8 @@ fn interrupted_backups_and_restores_continue_only_when_they_are_told_to() {
     assert_ends(repo(&cluster, "backup", &directory, &["--all"]), 4, "is not empty");
     assert_ends(repo(&cluster, "backup", &directory, &["--all", "--resume"]), 4, "has a complete backup");
     let manifest = fs::read_to_string(directory.join("manifest.jsonl")).unwrap();
+    fs::write(directory.join("manifest.jsonl"), manifest.trim_end()).unwrap();
+    assert_ends(repo(&cluster, "backup", &directory, &["--all", "--resume"]), 4, "has a complete backup");
     let [begin, other] = ["begin", "\"other\""].map(|text| manifest.lines().find(|line| line.contains(text)).unwrap());
     fs::write(directory.join("manifest.jsonl"), format!("{begin}\n{other}\n{{\"snaps")).unwrap();
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 4, "incomplete");
@@ -104,7 +110,8 @@ fn interrupted_backups_and_restores_continue_only_when_they_are_told_to() {
     assert_ends(repo(&cluster, "backup", &directory, &["--all", "--resume"]), 0, "Backed up 2");
 
     client.put("last", &[]).unwrap();
-    let (done, progress) = (other.replacen("snapshot", "restored", 1), directory.join("restore.jsonl"));
+    let done = other.replacen("snapshot", "restored", 1).replace("etag", "ignored");
+    let progress = directory.join("restore.jsonl");
     for (text, why) in
         [(format!("{{\"cluster\":\"another\"}}\n{done}\n"), "this cluster"), ("notes".into(), "not written")]
     {
@@ -120,4 +127,108 @@ fn interrupted_backups_and_restores_continue_only_when_they_are_told_to() {
         client.get("later", &[]).is_ok() && client.get("last", &[]).is_err() && client.get("later", &OTHER).is_ok()
     );
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--resume"]), 4, "no restore is unfinished");
+}
+
+/// The next backup of a series that keeps one: its directory, and the number of unchanged repositories.
+fn next_backup(cluster: &Cluster) -> (PathBuf, u64) {
+    let parent = cluster.folder().join("series");
+    let said = well(cluster, &["repo", "backup", "--all", "--keep=1", "-ojson", "--under", parent.to_str().unwrap()]);
+    let total: serde_json::Value = serde_json::from_str(&said).unwrap();
+    (total["directory"].as_str().unwrap().into(), total["unchanged"].as_u64().unwrap())
+}
+
+#[test]
+fn a_backup_skips_only_what_is_unchanged_and_outlives_the_previous_one() {
+    let (cluster, client, oldest) = backed_up();
+    // Repeated, because a busy machine can cause a failover.
+    until("a verification is no change, and a write is one", || {
+        let inode = |directory: &Path| file_with(directory, "<second>").metadata().unwrap().ino();
+        let (previous, _) = next_backup(&cluster);
+        let linked = inode(&previous);
+        cluster.ask(&["verify", "other", "--yes"]);
+        client.put("third", &[]).unwrap();
+        let (directory, unchanged) = next_backup(&cluster);
+        assert!(!previous.exists() && file_with(&directory, "<third>").exists());
+        unchanged == 1 && inode(&directory) == linked
+    });
+
+    // Neither a damaged file nor one from before a restore is taken.
+    fs::write(file_with(&next_backup(&cluster).0, "<second>"), "rot").unwrap();
+    assert_ends(repo(&cluster, "restore", &oldest, &[PATH]), 0, "Restored");
+    assert_eq!(next_backup(&cluster).1, 0);
+
+    client.put("fourth", &[]).unwrap();
+    dev(&cluster, "kill", &primary(&cluster));
+    client.get("fourth", &[]).and(client.get("second", &OTHER)).unwrap();
+    next_backup(&cluster);
+    assert_ends(repo(&cluster, "restore", &next_backup(&cluster).0, &["--all"]), 0, "Restored 2");
+    client.get("fourth", &[]).and(client.get("second", &OTHER)).unwrap();
+    assert_eq!(client.get("third", &[]).unwrap_err().code(), Code::NotFound);
+}
+
+#[test]
+fn zones_and_settings_are_restored_on_request() {
+    let cluster = cluster(&[]);
+    let set = |zone: &str, priority, watermark| {
+        well(&cluster, &["zone", "g1", zone, "--yes"]);
+        well(&cluster, &["priority", "g2", priority, "--yes"]);
+        well(&cluster, &["settings", &format!("preferred_zone={zone}"), watermark, "--yes", "--reason=a test"]);
+        until("it is shown", || {
+            let nodes = cluster.ask(&["nodes", "-ojson"]).1;
+            nodes.contains(zone) && nodes.contains(&format!("\"priority\":{priority}"))
+        });
+    };
+    set("rack-a", "70", "watermark=99");
+    let settings = well(&cluster, &["settings"]);
+    let (directory, _) = next_backup(&cluster);
+    set("rack-b", "80", "watermark=98");
+    assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 0, "only --settings restores");
+    assert_ends(repo(&cluster, "restore", &directory, &["--all", "--settings"]), 0, "priority of g2: 80 → 70");
+    assert_eq!(well(&cluster, &["settings"]), settings);
+    until("g1 is in its zone", || cluster.ask(&["nodes"]).1.contains("rack-a"));
+
+    let file = directory.join("cluster.json");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("rack-a", "rack-c")).unwrap();
+    assert_ends(repo(&cluster, "restore", &directory, &["--all", "--settings"]), 4, "its checksum");
+    assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 0, "Restored 1");
+}
+
+pub(crate) fn get(cluster: &Cluster, path: &str) -> String {
+    let mut socket = UnixStream::connect(cluster.servers().split(',').next().unwrap()).unwrap();
+    write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    io::read_to_string(socket).unwrap()
+}
+
+#[test]
+fn only_a_backup_of_everything_counts_in_the_check_and_the_metrics() {
+    let cluster = cluster(&[]);
+    let checks = |flag, expected: &str| until(expected, || cluster.ask(&["check", "-otsv", flag]).1.contains(expected));
+    let time = || {
+        let metrics = get(&cluster, "/metrics");
+        let line = metrics.lines().find(|line| line.starts_with("quorate_last_backup_timestamp_seconds{")).unwrap();
+        line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()
+    };
+    assert_ends(repo(&cluster, "backup", &cluster.folder().join("one"), &[PATH]), 0, "Backed up");
+    checks("--timeout=20s", "\nbackup\tunknown\twarning: none");
+    checks("--backup-max-age=1d", "\nbackup\tWRONG");
+    assert_eq!(time(), 0.0);
+
+    next_backup(&cluster);
+    checks("--backup-max-age=1d", "\nbackup\tok");
+    checks("--backup-max-age=1ms", "\nbackup\tWRONG");
+    assert!((std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - time()).abs() < 600.0);
+}
+
+#[test]
+fn a_restore_to_a_path_that_the_service_rejects_says_so_and_leaves_nothing() {
+    let cluster = cluster(&[]);
+    let (directory, _) = next_backup(&cluster);
+    // The service cannot keep this path in its file.
+    let file = quorate_server::checksum::hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, b"bad").as_ref());
+    for node in ["g1", "g2", "g3"] {
+        fs::create_dir(cluster.folder().join(node).join(&file)).unwrap();
+    }
+    let ended = repo(&cluster, "restore", &directory, &[PATH, "--as", "bad"]);
+    assert_ends(ended, 4, "rejects this path: the service's Export has failed");
+    assert_ends(repo(&cluster, "backup", &cluster.folder().join("later"), &["--all"]), 0, "Backed up 1 repository");
 }

@@ -119,3 +119,13 @@ fn the_history_of_a_repository_has_the_same_filters_in_every_output_format() {
         assert!(!earlier.contains("g1") && later.contains("g1"), "{format}: {earlier}{later}");
     }
 }
+
+#[test]
+fn until_needs_no_since_and_a_timeout_may_have_a_unit() {
+    let program = Program::start("", &[]);
+    assert_eq!(answered(&program, &["history", "--until=3d", "--timeout=20s"]), "Nothing changed in that time.\n");
+    for wrong in ["--until=400d", "--timeout=0s", "--timeout=2h", "--timeout=-1", "--timeout=nan", "--timeout=soon"] {
+        let (code, _, errors) = ask(&program, &["history", wrong]);
+        assert!(code == 2 && errors.contains("is not allowed"), "{wrong}: {errors}");
+    }
+}

@@ -87,6 +87,20 @@ fn a_dead_sidecar_is_decommissioned() {
 }
 
 #[test]
+fn the_page_gets_the_calls_and_the_progress_of_a_rebuild() {
+    let cluster = sidecars::cluster(&[]);
+    let shows = |text| until(text, || crate::backups::get(&cluster, "/api/v1/activity").contains(text));
+    let _node = fourth_sidecar(&cluster);
+    // Leaves no place for the replica.
+    change(&cluster, 0, &["drain", "g4"]);
+    dev(&cluster, "kill", "g1");
+    shows(r#""storage":"g1","leaving":false,"total":1,"left":1"#);
+    change(&cluster, 0, &["undrain", "g4"]);
+    shows(r#""total":1,"left":0"#);
+    shows(r#""calls":1,"errors":0"#);
+}
+
+#[test]
 fn a_second_name_for_a_sidecar_gets_no_replicas() {
     let cluster = sidecars::cluster(&[]);
     let (_node, address) = fourth_sidecar(&cluster);

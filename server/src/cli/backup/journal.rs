@@ -6,7 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs::File,
     io::{self, BufReader, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -15,13 +15,13 @@ pub(crate) struct Journal(File, PathBuf);
 impl Journal {
     /// Opens or creates it, and returns its lines. Drops a last one that is unfinished.
     pub(crate) fn open<T: DeserializeOwned>(path: &Path) -> Result<(Journal, Vec<T>), Trouble> {
-        let file = File::options().create(true).append(true).mode(0o600).open(path).map_err(failed(path))?;
+        let file = File::options().read(true).create(true).append(true).mode(0o600).open(path).map_err(failed(path))?;
         file.try_lock().map_err(|error| failed(path)(format!("is another command using it? {error}")))?;
         let (lines, length) = read(path).map_err(failed(path))?;
         if lines.is_empty() && file.metadata().map_err(failed(path))?.len() > 0 {
             return Err(failed(path)("it was not written by this command"));
         }
-        file.set_len(length).map_err(failed(path))?;
+        end_at(&file, length).map_err(failed(path))?;
         Ok((Journal(file, path.to_owned()), lines))
     }
 
@@ -32,7 +32,34 @@ impl Journal {
     }
 }
 
+/// Cuts the file, and adds the last line break if an editor has dropped it.
+fn end_at(mut file: &File, length: u64) -> io::Result<()> {
+    file.set_len(length)?;
+    let mut last = *b"\n";
+    if length > 0 {
+        file.read_exact_at(&mut last, length - 1)?;
+    }
+    if last == *b"\n" { Ok(()) } else { file.write_all(b"\n") }
+}
+
 /// The finished lines, and their length.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<(Vec<T>, u64)> {
     read_lines(BufReader::new(super::open(path)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_last_line_without_its_line_break_counts_unless_it_is_cut_off() {
+        for (text, expected) in [("[1]\n[2]", "[1]\n[2]\n[3]\n"), ("[1]\n[2", "[1]\n[3]\n"), ("[1]", "[1]\n[3]\n")] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, text).unwrap();
+            let (journal, lines) = Journal::open::<[u8; 1]>(file.path()).unwrap();
+            journal.add(&[3]).unwrap();
+            assert_eq!(std::fs::read_to_string(&file).unwrap(), expected);
+            assert_eq!(lines.len() + 1, expected.lines().count());
+        }
+    }
 }

@@ -40,6 +40,8 @@ pub(crate) struct Snapshot {
     /// Of the export.
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
+    /// The primary's version of the data. It needs no checksum: a damaged one matches nothing.
+    pub(crate) etag: Option<String>,
 }
 
 /// A resumed restore would take a damaged line for another snapshot, and restore its repository a second time.
@@ -50,13 +52,15 @@ struct StoredSnapshot {
     time: String,
     bytes: u64,
     sha256: String,
-    /// Of the other fields. Version 0.1.0 neither writes nor reads it.
+    /// Of the fields above. Version 0.1.0 neither writes nor reads it.
     checksum: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etag: Option<String>,
 }
 
 impl Snapshot {
     fn checksum(&self) -> u32 {
-        let Self { name: Name { virtual_storage, path }, time, bytes, sha256 } = self;
+        let Self { name: Name { virtual_storage, path }, time, bytes, sha256, .. } = self;
         let hash = digest(&SHA256, format!("{virtual_storage}\0{path}\0{time}\0{bytes}\0{sha256}").as_bytes());
         u32::from_be_bytes(hash.as_ref().first_chunk().copied().unwrap_or_default())
     }
@@ -65,16 +69,18 @@ impl Snapshot {
 impl From<Snapshot> for StoredSnapshot {
     fn from(snapshot: Snapshot) -> Self {
         let checksum = Some(snapshot.checksum());
-        let Snapshot { name, time, bytes, sha256 } = snapshot;
-        Self { name, time, bytes, sha256, checksum }
+        let Snapshot { name, time, bytes, sha256, etag } = snapshot;
+        Self { name, time, bytes, sha256, checksum, etag }
     }
 }
 
 impl TryFrom<StoredSnapshot> for Snapshot {
     type Error = &'static str;
 
-    fn try_from(StoredSnapshot { name, time, bytes, sha256, checksum }: StoredSnapshot) -> Result<Self, Self::Error> {
-        let snapshot = Self { name, time, bytes, sha256 };
+    fn try_from(
+        StoredSnapshot { name, time, bytes, sha256, checksum, etag }: StoredSnapshot,
+    ) -> Result<Self, Self::Error> {
+        let snapshot = Self { name, time, bytes, sha256, etag };
         if checksum.is_some_and(|checksum| checksum != snapshot.checksum()) {
             return Err("its `checksum` does not match (remove that field to accept the line as it is)");
         }
@@ -86,13 +92,22 @@ impl TryFrom<StoredSnapshot> for Snapshot {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Line {
-    Begin { format: u32, of: Selection },
+    Begin {
+        format: u32,
+        of: Selection,
+        /// The checksum of `cluster.json`, if there is one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        cluster: Option<String>,
+    },
     Snapshot(Snapshot),
-    End { snapshots: usize },
+    End {
+        snapshots: usize,
+    },
 }
 
 pub(crate) struct Manifest {
     pub(crate) of: Selection,
+    pub(crate) cluster: Option<String>,
     pub(crate) snapshots: BTreeMap<Name, Snapshot>,
     pub(crate) is_complete: bool,
 }
@@ -101,7 +116,9 @@ impl Manifest {
     pub(crate) fn of(lines: Vec<Line>) -> Result<Manifest, String> {
         let mut lines = lines.into_iter();
         let mut manifest = match lines.next() {
-            Some(Line::Begin { format: FORMAT, of }) => Manifest { of, snapshots: BTreeMap::new(), is_complete: false },
+            Some(Line::Begin { format: FORMAT, of, cluster }) => {
+                Manifest { of, cluster, snapshots: BTreeMap::new(), is_complete: false }
+            }
             Some(Line::Begin { format, .. }) => {
                 return Err(format!("it has format {format}, and this version reads {FORMAT}"));
             }
@@ -117,19 +134,22 @@ impl Manifest {
     }
 }
 
-/// The finished JSON lines, and their length.
+/// The finished JSON lines, and their length. The last one may lack its line break.
 pub(super) fn read_lines<T: DeserializeOwned>(mut file: impl BufRead) -> io::Result<(Vec<T>, u64)> {
     let mut lines = Vec::new();
     let mut length = 0;
     loop {
         let mut line = Vec::new();
         let read = file.by_ref().take(LINE_MAX).read_until(b'\n', &mut line)? as u64;
-        if !line.ends_with(b"\n") && read < LINE_MAX {
+        if read == 0 {
             return Ok((lines, length));
         }
         let damaged = |error| io::Error::other(format!("line {} is damaged: {error}", lines.len() + 1));
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
         let parsed = Some(line.trim_ascii()).filter(|line| !line.is_empty()).map(serde_json::from_slice::<T>);
+        if matches!(parsed, Some(Err(_))) && !line.ends_with(b"\n") && read < LINE_MAX {
+            return Ok((lines, length));
+        }
         let parsed = parsed.transpose().map_err(damaged)?;
         lines.extend(parsed);
         length += read;
@@ -143,12 +163,12 @@ mod tests {
 
     fn snapshot(path: &str) -> Snapshot {
         let name = Name { virtual_storage: "default".into(), path: path.into() };
-        Snapshot { name, time: "2026-01-02T03:04:05Z".into(), bytes: 12, sha256: "ab12".into() }
+        Snapshot { name, time: "2026-01-02T03:04:05Z".into(), bytes: 12, sha256: "ab12".into(), etag: None }
     }
 
     fn written(snapshots: &[Snapshot]) -> Vec<u8> {
         let of = Selection { path: None, all: true, virtual_storage: None };
-        let mut lines = vec![Line::Begin { format: FORMAT, of }];
+        let mut lines = vec![Line::Begin { format: FORMAT, of, cluster: None }];
         lines.extend(snapshots.iter().cloned().map(Line::Snapshot));
         lines.push(Line::End { snapshots: snapshots.len() });
         lines.iter().flat_map(|line| (serde_json::to_string(line).unwrap() + "\n").into_bytes()).collect()
@@ -176,7 +196,7 @@ mod tests {
             let mut bytes = written(&snapshots);
             prop_assert_eq!(complete(&bytes), Some(snapshots.clone()));
             let offset = offset % bytes.len();
-            prop_assert_eq!(complete(&bytes[..offset]), None);
+            prop_assert_eq!(complete(&bytes[..offset]).is_some(), offset == bytes.len() - 1);
             bytes[offset] ^= 1_u8 << bit;
             prop_assert!(complete(&bytes).is_none_or(|read| read == snapshots));
         }

@@ -1,10 +1,18 @@
 //! What `repo backup` and `repo restore` share: the format of their directory, and their retries.
 
+mod download;
 mod journal;
 mod manifest;
+mod meter;
+mod series;
+mod setup;
 
+pub(crate) use download::{Downloads, read_previous};
 pub(crate) use journal::Journal;
 pub(crate) use manifest::{FORMAT, Line, Manifest, Name, Selection, Snapshot};
+pub(crate) use meter::Meter;
+pub(crate) use series::Series;
+pub(crate) use setup::{Differences, Setup};
 
 use super::{
     Exit, Trouble,
@@ -14,7 +22,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use quorate::rules::backoff::Backoff;
 use quorate_server::{
     checksum::{Checker, hex},
-    words::{count, size},
+    text::plain,
+    words::{count, number, size},
 };
 use serde::Serialize;
 use std::{
@@ -42,9 +51,15 @@ impl Name {
 
 impl Snapshot {
     /// Reads its file, and says what is wrong with that.
-    pub(crate) fn is_intact(&self, directory: &Path) -> bool {
+    async fn is_intact(&self, directory: &Path) -> bool {
         let file = self.name.file(directory);
-        self.check(&file).inspect_err(|why| note(&format!("{}: {}: {why}", self.name.path, file.display()))).is_ok()
+        let check = {
+            let snapshot = self.clone();
+            let file = file.clone();
+            move || snapshot.check(&file)
+        };
+        let checked = tokio::task::spawn_blocking(check).await.map_err(io::Error::from).flatten();
+        checked.inspect_err(|why| note(&format!("{}: {}: {why}", self.name.path, file.display()))).is_ok()
     }
 
     fn check(&self, file: &Path) -> io::Result<()> {
@@ -57,12 +72,26 @@ impl Snapshot {
     }
 }
 
+/// Reads all files, and returns the snapshots that have theirs.
+pub(crate) async fn intact(snapshots: Vec<Snapshot>, directory: &Path) -> Vec<Snapshot> {
+    let meter = Meter::new("checked", snapshots.len());
+    let check = async {
+        let mut intact = Vec::new();
+        for snapshot in snapshots {
+            let is_intact = snapshot.is_intact(directory).await;
+            meter.add_repository();
+            meter.add_bytes(snapshot.bytes);
+            intact.extend(is_intact.then_some(snapshot));
+        }
+        intact
+    };
+    meter.during(check).await
+}
+
 impl Manifest {
     pub(crate) fn read(directory: &Path) -> Result<Manifest, Trouble> {
         let file = directory.join(MANIFEST);
-        // The last line counts if it lacks only its line break, as after an editor.
-        let whole = open(&file).and_then(|text| manifest::read_lines(io::BufReader::new(text.chain(&b"\n"[..]))));
-        Manifest::of(whole.or_else(|_| journal::read(&file)).map_err(failed(&file))?.0).map_err(failed(&file))
+        Manifest::of(journal::read(&file).map_err(failed(&file))?.0).map_err(failed(&file))
     }
 }
 
@@ -91,7 +120,12 @@ pub(crate) async fn retried<T>(name: &Name, attempt: impl AsyncFn() -> Result<T,
 #[derive(Default, Serialize)]
 pub(crate) struct Total {
     pub(crate) repositories: u64,
-    bytes: u64,
+    pub(crate) bytes: u64,
+    /// The repositories that were taken from a previous backup.
+    pub(crate) unchanged: u64,
+    /// Where the backup is, if the command has chosen that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<String>,
 }
 
 impl Total {
@@ -99,6 +133,7 @@ impl Total {
         snapshots.into_iter().fold(Total::default(), |total, one| Total {
             repositories: total.repositories + 1,
             bytes: total.bytes.saturating_add(one.bytes),
+            ..total
         })
     }
 
@@ -116,6 +151,10 @@ impl Total {
 
 impl Display for Total {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} ({})", count(self.repositories, "repository", "repositories"), size(self.bytes))
+        write!(f, "{} ({})", count(self.repositories, "repository", "repositories"), size(self.bytes))?;
+        if self.unchanged > 0 {
+            write!(f, ", {} of them unchanged", number(self.unchanged))?;
+        }
+        self.directory.iter().try_for_each(|directory| write!(f, ", to {}", plain(directory)))
     }
 }

@@ -1,83 +1,151 @@
 //! `quorate repo backup`
 
 use crate::cli::{
-    Cli, Exit, Trouble,
+    Cli, Exit, How, Trouble,
     backup::{
-        CONCURRENCY, FORMAT, Journal, Line, MANIFEST, Manifest, Name, Selection, Snapshot, Total, failed, retried,
+        CONCURRENCY, Downloads, FORMAT, Journal, Line, MANIFEST, Manifest, Meter, Name, Selection, Series, Setup,
+        Snapshot, Total, failed, intact, read_previous, retried,
     },
-    client::{Body, Client, query},
+    client::{Client, query},
     pages,
     print::{decode, note},
 };
 use futures_util::{StreamExt as _, stream};
-use http_body_util::BodyExt as _;
 use quorate_server::{
-    checksum::Checker,
-    model::{Answer, Explanation, RepositoryList},
-    words::count,
+    model::{Answer, CompletedBackup, Explanation, RepositoryList},
+    words::{count, millis},
 };
 use std::{
-    fs::{self, DirBuilder},
+    cell::Cell,
+    collections::BTreeSet,
+    fs::{self, DirBuilder, File},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
 };
-use tokio::{fs::File, io::AsyncWriteExt as _, time::timeout};
-
-/// The longest pause within a download. Longer than a sidecar waits for its service.
-const PAUSE_MAX: Duration = Duration::from_secs(90);
 
 /// Copy the data of repositories behind sidecars to a directory, while clients go on
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: quorate repo backup --all --to /backups/monday")]
+#[command(after_help = "Example: quorate repo backup --all --under /backups --keep 7")]
 pub(crate) struct Backup {
     #[command(flatten)]
     selection: Selection,
     /// A new or empty directory on this machine
-    #[arg(long, value_name = "DIRECTORY")]
-    to: PathBuf,
+    #[arg(long, value_name = "DIRECTORY", required_unless_present = "under", conflicts_with = "under")]
+    to: Option<PathBuf>,
     /// Complete the unfinished backup in that directory
-    #[arg(long)]
+    #[arg(long, conflicts_with = "under")]
     resume: bool,
+    /// Link or copy unchanged repositories from this backup, instead of exporting them
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "under")]
+    previous: Option<PathBuf>,
+    /// For a recurring job: back up into a new subdirectory, with the last one as --previous
+    #[arg(long, value_name = "DIRECTORY")]
+    under: Option<PathBuf>,
+    /// With --under: afterwards delete all but this many complete backups
+    #[arg(long, value_name = "N", conflicts_with = "to", value_parser = clap::value_parser!(u16).range(1..))]
+    keep: Option<u16>,
+    /// With --under: export unchanged repositories, too
+    #[arg(long, conflicts_with = "to")]
+    full: bool,
 }
 
 impl Backup {
     pub(crate) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
         cli.ask(async |client, printer| {
-            let mut names = list(client, &self.selection).await?;
-            let (journal, Manifest { mut snapshots, .. }) = self.begin()?;
-            names.retain(|name| !snapshots.contains_key(name));
-            names.extend(snapshots.extract_if(.., |_, kept| !kept.is_intact(&self.to)).map(|(name, _)| name));
-            let taken = async |name| retried(&name, async || download(client, &name, &self.to).await).await;
-            let (mut taken, mut missing) = (stream::iter(names).map(taken).buffer_unordered(CONCURRENCY), 0);
-            while let Some(taken) = taken.next().await {
-                match taken {
-                    Ok(snapshot) => {
-                        journal.add(&Line::Snapshot(snapshot.clone()))?;
-                        snapshots.insert(snapshot.name.clone(), snapshot);
-                    }
-                    Err(why) if why.exit == Exit::Unreachable || !self.selection.all => return Err(why),
-                    Err(why) => {
-                        note(&why.text);
-                        missing += 1;
-                    }
-                }
-            }
-            if missing > 0 {
-                let missing = count(missing, "repository", "repositories");
-                return Err(Trouble::new(
-                    Exit::Wrong,
-                    format!("the backup lacks {missing}: complete it with --resume"),
-                ));
-            }
-            journal.add(&Line::End { snapshots: snapshots.len() })?;
-            Total::of(snapshots.values()).print(printer, "Backed up")
+            let total = match (&self.under, &self.to) {
+                (Some(parent), _) => self.continue_series(client, parent).await?,
+                (None, Some(directory)) => self.take(client, directory, self.previous.as_slice()).await?,
+                (None, None) => unreachable!("clap demands one of them"),
+            };
+            total.print(printer, "Backed up")
         })
     }
 
+    async fn continue_series(&self, client: &Client, parent: &Path) -> Result<Total, Trouble> {
+        let series = Series::open(parent, &self.selection)?;
+        let previous = if self.full { Vec::new() } else { series.previous() };
+        let taken = self.take(client, &series.next, &previous).await;
+        let pruned = self.keep.map_or(Ok(()), |keep| series.prune(keep.into()));
+        let total = taken?;
+        pruned
+            .map_err(|why| Trouble::new(Exit::Wrong, format!("the backup is complete, but an old one stays: {why}")))?;
+        Ok(Total { directory: Some(series.next.display().to_string()), ..total })
+    }
+
+    async fn take(&self, client: &Client, directory: &Path, previous: &[PathBuf]) -> Result<Total, Trouble> {
+        let previous =
+            read_previous(previous).map_err(|why| Trouble::new(Exit::Usage, format!("--previous: {why}")))?;
+        let mut names = BTreeSet::from_iter(list(client, &self.selection).await?);
+        let setup = if self.selection.all { Some(Setup::fetch(client).await?) } else { None };
+        let (journal, manifest) = self.begin(directory, setup.as_ref())?;
+
+        // What the manifest names already must have a file, even if the repository is gone.
+        names.extend(manifest.snapshots.keys().cloned());
+        let mut snapshots = intact(manifest.snapshots.into_values().collect(), directory).await;
+        for kept in &snapshots {
+            names.remove(&kept.name);
+        }
+
+        let meter = Meter::new("backed up", names.len());
+        let downloads = Downloads { client, directory, previous, meter, unchanged: Cell::new(0) };
+        snapshots.extend(downloads.meter.during(self.download_all(&downloads, names, &journal)).await?);
+        journal.add(&Line::End { snapshots: snapshots.len() })?;
+
+        if self.selection.all
+            && let Err(why) = self.record(client, &snapshots, directory).await
+        {
+            note(&format!("the backup is complete, but `check` and the metrics do not know of it: {why}"));
+        }
+        Ok(Total { unchanged: downloads.unchanged.get(), ..Total::of(&snapshots) })
+    }
+
+    async fn download_all(
+        &self,
+        downloads: &Downloads<'_>,
+        names: BTreeSet<Name>,
+        journal: &Journal,
+    ) -> Result<Vec<Snapshot>, Trouble> {
+        let wanted = names.len();
+        let take = async |name| retried(&name, async || downloads.take(&name).await).await;
+        let mut results = stream::iter(names).map(take).buffer_unordered(CONCURRENCY);
+        let mut snapshots = Vec::new();
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(snapshot) => {
+                    journal.add(&Line::Snapshot(snapshot.clone()))?;
+                    downloads.meter.add_repository();
+                    snapshots.push(snapshot);
+                }
+                Err(why) if why.exit == Exit::Unreachable || !self.selection.all => return Err(why),
+                Err(why) => note(&why.text),
+            }
+        }
+        if snapshots.len() == wanted {
+            return Ok(snapshots);
+        }
+        let missing = count((wanted - snapshots.len()) as u64, "repository", "repositories");
+        let next = if self.under.is_some() { "run the command again" } else { "complete it with --resume" };
+        Err(Trouble::new(Exit::Wrong, format!("the backup lacks {missing}: {next}")))
+    }
+
+    /// Tells the cluster of a complete backup, which is as old as its oldest snapshot.
+    async fn record(&self, client: &Client, snapshots: &[Snapshot], directory: &Path) -> Result<(), Trouble> {
+        for name in pages::selected(client, self.selection.virtual_storage.as_ref()).await? {
+            let own = || snapshots.iter().filter(|snapshot| snapshot.name.virtual_storage == name);
+            let ages = own().filter_map(|snapshot| humantime::parse_rfc3339(&snapshot.time).ok()?.elapsed().ok());
+            let mut backup = CompletedBackup::default();
+            backup.age_ms = ages.max().map_or(0, millis);
+            backup.reason = Some(format!("{} in {:.500}", Total::of(own()), directory.to_string_lossy()));
+            backup.virtual_storage = name;
+            let how = How { reason: None, expect: None, yes: true, dry_run: false };
+            how.change("backups", &backup).submit(client).await?;
+        }
+        Ok(())
+    }
+
     /// A job that runs every night into the same directory must not succeed with the first night's data.
-    fn begin(&self) -> Result<(Journal, Manifest), Trouble> {
-        let (directory, file) = (&self.to, self.to.join(MANIFEST));
+    fn begin(&self, directory: &Path, setup: Option<&Setup>) -> Result<(Journal, Manifest), Trouble> {
+        let file = directory.join(MANIFEST);
         let refused = |why| Err(Trouble::new(Exit::Refused, format!("--to {} {why}", directory.display())));
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed(directory))?;
         if !(self.resume && file.is_file()) && fs::read_dir(directory).map_err(failed(directory))?.next().is_some() {
@@ -85,8 +153,15 @@ impl Backup {
         }
         let (journal, mut lines) = Journal::open(&file)?;
         if lines.is_empty() {
-            lines.push(Line::Begin { format: FORMAT, of: self.selection.clone() });
+            if let Some(setup) = setup {
+                setup.write(directory)?;
+            }
+            lines.push(Line::Begin { format: FORMAT, of: self.selection.clone(), cluster: setup.map(Setup::sha256) });
             journal.add(&lines[0])?;
+            // The parent may be unreadable, as a drop box is.
+            for opened in [File::open(directory), File::open(directory.join(".."))].into_iter().flatten() {
+                opened.sync_all().map_err(failed(directory))?;
+            }
         }
         match Manifest::of(lines).map_err(failed(&file))? {
             Manifest { is_complete: true, .. } => refused("has a complete backup: take a new directory"),
@@ -117,32 +192,4 @@ async fn list(client: &Client, Selection { path, virtual_storage, .. }: &Selecti
         }
     }
     Ok(names)
-}
-
-/// Returns when the file is on disk. It counts once the manifest names it.
-async fn download(client: &Client, name: &Name, directory: &Path) -> Result<Snapshot, Trouble> {
-    let (time, path) = (humantime::format_rfc3339_seconds(SystemTime::now()).to_string(), name.file(directory));
-    let broken = |why: &str| Trouble { retryable: true, ..Trouble::new(Exit::Wrong, why) };
-    // Finds a supervisor that responds.
-    client.get("supervisors").await?;
-    let wanted = query([("virtual_storage", Some(name.virtual_storage.clone())), ("path", Some(name.path.clone()))]);
-    let response = client.transfer("GET", &format!("snapshot?{wanted}"), Body::default()).await;
-    let mut body = response.map_err(|why| if why.exit == Exit::Unknown { broken(&why.text) } else { why })?;
-    let mut file =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&path).await.map_err(failed(&path))?;
-    let (mut checker, mut bytes) = (Checker::default(), 0);
-    while let Some(frame) = timeout(PAUSE_MAX, body.frame()).await.map_err(|_| broken("the supervisor is silent"))? {
-        let frame = frame.map_err(|_| broken("the snapshot has broken off, and the supervisor's log says why"))?;
-        let chunk = frame.into_data().unwrap_or_default();
-        bytes += checker.add(&chunk).len() as u64;
-        file.write_all(&chunk).await.map_err(failed(&path))?;
-    }
-    let sha256 = checker.finish().map_err(broken)?;
-    let synced = async {
-        file.flush().await?;
-        file.sync_all().await?;
-        File::open(directory).await?.sync_all().await
-    };
-    synced.await.map_err(failed(&path))?;
-    Ok(Snapshot { name: name.clone(), time, bytes, sha256 })
 }

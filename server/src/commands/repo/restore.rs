@@ -2,14 +2,20 @@
 
 use crate::cli::{
     Cli, Exit, Trouble,
-    backup::{CHUNK, CONCURRENCY, Journal, Manifest, Name, Selection, Snapshot, Total, failed, retried},
+    backup::{
+        CHUNK, CONCURRENCY, Differences, Journal, Manifest, Meter, Name, Selection, Setup, Snapshot, Total, failed,
+        intact, retried,
+    },
     change::confirm,
     client::{Body, Client, query},
     print::note,
 };
 use futures_util::{StreamExt as _, future::ready, stream};
 use http_body_util::StreamBody;
-use hyper::body::{Bytes, Frame};
+use hyper::{
+    HeaderMap,
+    body::{Bytes, Frame},
+};
 use quorate_server::{checksum::CLUSTER_HEADER, words::count};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -27,6 +33,13 @@ enum Progress {
     /// The first one.
     Cluster(String),
     Restored(Snapshot),
+}
+
+impl Progress {
+    /// Without the `etag`, which the line's checksum does not cover.
+    fn restored(snapshot: &Snapshot) -> Self {
+        Self::Restored(Snapshot { etag: None, ..snapshot.clone() })
+    }
 }
 
 /// Replace the data of repositories by a backup, and add those that are missing
@@ -50,6 +63,9 @@ pub(crate) struct Restore {
     /// Restore what is intact of an incomplete or damaged backup
     #[arg(long, conflicts_with = "path")]
     partial: bool,
+    /// First restore the cluster's settings, and the zones and priorities of its nodes
+    #[arg(long, conflicts_with = "path")]
+    settings: bool,
     /// Why, for the history
     #[arg(long, value_name = "TEXT", required_unless_present = "dry_run")]
     reason: Option<String>,
@@ -80,15 +96,18 @@ fn resume(file: &Path, cluster: &Progress, snapshots: &mut Vec<Snapshot>) -> Res
         )));
     }
     let (done, all) = (BTreeSet::from_iter(lines), snapshots.len());
-    snapshots.retain(|one| !done.contains(&Progress::Restored(one.clone())));
+    snapshots.retain(|one| !done.contains(&Progress::restored(one)));
     note(&format!("{} restored already", count((all - snapshots.len()) as u64, "repository is", "repositories are")));
     Ok(journal)
 }
 
 impl Restore {
     pub(crate) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
-        let mut snapshots = self.intact(self.selected()?)?;
+        let manifest = Manifest::read(&self.from)?;
+        let setup = self.setup(&manifest)?;
+        let selected = self.selected(manifest)?;
         cli.ask(async |client, printer| {
+            let mut snapshots = self.intact(selected).await?;
             if self.dry_run {
                 return Total::of(&snapshots).print(printer, "Checked");
             }
@@ -96,19 +115,46 @@ impl Restore {
             let cluster = Progress::Cluster(self.cluster(client, &snapshots).await?);
             let resumed = file.as_deref().filter(|_| self.resume).map(|file| resume(file, &cluster, &mut snapshots));
             let resumed = resumed.transpose()?;
-            self.ask_first(client, &snapshots).await?;
+            let differences = self.differences(client, setup).await?;
+            self.ask_first(client, &snapshots, &differences.details).await?;
+            // Before repositories are added, because zones decide where.
+            differences.apply(client).await?;
             let journal = match (resumed, &file) {
                 (None, Some(file)) => Some(begin(file, &cluster)?),
                 (resumed, _) => resumed,
             };
-            self.upload_all(client, &snapshots, journal.as_ref()).await?;
+            let meter = Meter::new("restored", snapshots.len());
+            meter.during(self.upload_all(client, &snapshots, journal.as_ref(), &meter)).await?;
             file.iter().try_for_each(|file| fs::remove_file(file).map_err(failed(file)))?;
             Total::of(&snapshots).print(printer, "Restored")
         })
     }
 
-    fn selected(&self) -> Result<Vec<Snapshot>, Trouble> {
-        let (manifest, Selection { path, all, virtual_storage }) = (Manifest::read(&self.from)?, &self.selection);
+    /// Damaged settings do not keep the data from being restored.
+    fn setup(&self, manifest: &Manifest) -> Result<Option<Setup>, Trouble> {
+        let checksum = manifest.cluster.as_ref().filter(|_| self.selection.all);
+        match checksum.map(|checksum| Setup::read(&self.from, checksum)).transpose() {
+            Ok(None) if self.settings => Err(refused("the backup has no settings: leave out --settings".to_owned())),
+            Err(why) if self.settings || (self.dry_run && !self.partial) => Err(refused(why.text)),
+            read => Ok(read.inspect_err(|why| note(&why.text)).unwrap_or_default()),
+        }
+    }
+
+    /// What is restored beside the data.
+    async fn differences(&self, client: &Client, setup: Option<Setup>) -> Result<Differences, Trouble> {
+        let Some(setup) = setup else { return Ok(Differences::default()) };
+        let differences = setup.differences(&Setup::fetch(client).await?, self.reason.as_deref());
+        if self.settings {
+            return Ok(differences);
+        }
+        if let Some(first) = differences.details.first() {
+            note(&format!("the backup has other zones or settings, which only --settings restores, such as {first}"));
+        }
+        Ok(Differences::default())
+    }
+
+    fn selected(&self, manifest: Manifest) -> Result<Vec<Snapshot>, Trouble> {
+        let Selection { path, all, virtual_storage } = &self.selection;
         if *all && !manifest.is_complete && !self.partial {
             return Err(refused("the backup is incomplete. --partial restores what it has".to_owned()));
         }
@@ -124,9 +170,9 @@ impl Restore {
     }
 
     /// Reads every file, before any repository is changed.
-    fn intact(&self, mut snapshots: Vec<Snapshot>) -> Result<Vec<Snapshot>, Trouble> {
+    async fn intact(&self, snapshots: Vec<Snapshot>) -> Result<Vec<Snapshot>, Trouble> {
         let all = snapshots.len();
-        snapshots.retain(|one| one.is_intact(&self.from));
+        let snapshots = intact(snapshots, &self.from).await;
         if snapshots.len() == all || (self.partial && !snapshots.is_empty()) {
             return Ok(snapshots);
         }
@@ -160,13 +206,13 @@ impl Restore {
         Ok(cluster)
     }
 
-    async fn ask_first(&self, client: &Client, snapshots: &[Snapshot]) -> Result<(), Trouble> {
+    async fn ask_first(&self, client: &Client, snapshots: &[Snapshot], details: &[String]) -> Result<(), Trouble> {
         let Some(oldest) = snapshots.iter().map(|one| &one.time).min().filter(|_| !self.yes) else { return Ok(()) };
         let what =
             self.other_path.clone().or(self.selection.path.clone()).unwrap_or_else(|| Total::of(snapshots).to_string());
         confirm(
             &format!("The data of {what} is replaced by the backup of {oldest}. Later writes are lost."),
-            &[],
+            details,
             client,
         )
         .await
@@ -191,12 +237,15 @@ impl Restore {
         client: &Client,
         snapshots: &[Snapshot],
         journal: Option<&Journal>,
+        meter: &Meter,
     ) -> Result<(), Trouble> {
         let (stop, mut left) = (Cell::new(None), snapshots.len() as u64);
         let restore = async |one: &Snapshot| {
             retried(&one.name, async || self.upload(client, &one.name).await).await?;
+            meter.add_repository();
+            meter.add_bytes(one.bytes);
             journal
-                .map_or(Ok(()), |journal| journal.add(&Progress::Restored(one.clone())))
+                .map_or(Ok(()), |journal| journal.add(&Progress::restored(one)))
                 .map_err(|why| Trouble::new(Exit::Unknown, why.text))
         };
         let waiting = stream::iter(snapshots).take_while(|_| ready(stop.get().is_none()));
@@ -223,7 +272,7 @@ impl Restore {
             let mut chunk = Vec::with_capacity(CHUNK);
             Ok((file.read_buf(&mut chunk).await? > 0).then(|| (Frame::data(chunk.into()), file)))
         });
-        match client.transfer("PUT", &request, Body::new(StreamBody::new(frames))).await {
+        match client.transfer("PUT", &request, HeaderMap::new(), Body::new(StreamBody::new(frames))).await {
             Err(why) if why.exit == Exit::Unknown => {
                 Err(Trouble { text: format!("the outcome is unknown: {why}"), ..why })
             }

@@ -1,0 +1,128 @@
+//! A directory with one backup for each run of a recurring job.
+
+use super::{MANIFEST, Manifest, Selection, failed};
+use crate::cli::{Exit, Trouble};
+use jiff::{Timestamp, civil::DateTime};
+use std::{
+    fs::{self, DirBuilder, File},
+    io,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+/// Sorts by time, and has no colon, which some file systems forbid.
+const NAME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
+
+struct Member {
+    directory: PathBuf,
+    is_complete: bool,
+    is_empty: bool,
+}
+
+pub(crate) struct Series {
+    /// The directory of this run.
+    pub(crate) next: PathBuf,
+    /// The earlier backups of the same selection, the newest first. Nothing else is read or deleted.
+    earlier: Vec<Member>,
+    _lock: File,
+}
+
+impl Series {
+    pub(crate) fn open(parent: &Path, selection: &Selection) -> Result<Series, Trouble> {
+        DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed(parent))?;
+        let lock = File::options().create(true).append(true).open(parent.join(".lock")).map_err(failed(parent))?;
+        lock.try_lock().map_err(|error| {
+            Trouble::new(Exit::Refused, format!("--under {}: is another backup running? {error}", parent.display()))
+        })?;
+
+        let mut earlier = Vec::new();
+        for entry in fs::read_dir(parent).map_err(failed(parent))? {
+            let entry = entry.map_err(failed(parent))?;
+            if DateTime::strptime(NAME, entry.file_name().as_encoded_bytes()).is_ok()
+                && entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && let Ok(Manifest { of, is_complete, snapshots, .. }) = Manifest::read(&entry.path())
+                && of == *selection
+            {
+                earlier.push(Member { directory: entry.path(), is_complete, is_empty: snapshots.is_empty() });
+            }
+        }
+        earlier.sort_by(|left, right| right.directory.cmp(&left.directory));
+        Ok(Series { next: parent.join(Timestamp::now().strftime(NAME).to_string()), earlier, _lock: lock })
+    }
+
+    /// The last complete backup and the unfinished ones after it, the oldest first.
+    pub(crate) fn previous(&self) -> Vec<PathBuf> {
+        let later = self.earlier.iter().take_while(|member| !member.is_restorable()).count();
+        self.earlier.iter().take(later + 1).rev().map(|member| member.directory.clone()).collect()
+    }
+
+    /// Leaves `keep` complete backups. An unfinished or empty one displaces only its like, so that neither a failing job nor a lost
+    /// database deletes the last data.
+    pub(crate) fn prune(&self, keep: usize) -> Result<(), Trouble> {
+        let Ok(own) = Manifest::read(&self.next) else { return Ok(()) };
+        let (restorable, others): (Vec<_>, Vec<_>) = self.earlier.iter().partition(|member| member.is_restorable());
+        let surplus: Vec<_> = if own.is_complete && !own.snapshots.is_empty() {
+            restorable.into_iter().skip(keep - 1).chain(others).collect()
+        } else {
+            others.into_iter().filter(|member| member.is_empty == own.snapshots.is_empty()).skip(keep - 1).collect()
+        };
+        surplus.iter().try_for_each(|member| remove(&member.directory).map_err(failed(&member.directory)))
+    }
+}
+
+impl Member {
+    fn is_restorable(&self) -> bool {
+        self.is_complete && !self.is_empty
+    }
+}
+
+/// The manifest goes last, so that the next run finishes an interrupted removal.
+fn remove(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name() != MANIFEST && !entry.file_type()?.is_dir() {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    fs::remove_dir_all(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BEGIN: &str = r#"{"begin":{"format":1,"of":{"all":true}}}"#;
+    const SNAPSHOT: &str = r#"{"snapshot":{"virtual_storage":"v","path":"a","time":"","bytes":0,"sha256":""}}"#;
+    const COMPLETE: &[&str] = &[BEGIN, SNAPSHOT, r#"{"end":{"snapshots":1}}"#];
+    const ALL: Selection = Selection { path: None, all: true, virtual_storage: None };
+
+    fn write(directory: &Path, lines: &[&str]) {
+        fs::create_dir(directory).unwrap();
+        fs::write(directory.join(MANIFEST), lines.join("\n")).unwrap();
+    }
+
+    #[test]
+    fn only_a_complete_backup_with_data_displaces_a_complete_one_of_its_series() {
+        let of_one = [r#"{"begin":{"format":1,"of":{"all":false,"path":"a"}}}"#, SNAPSHOT, COMPLETE[2]];
+        let earlier = [
+            ("2020-01-01T00-00-00.000Z", COMPLETE),
+            ("2020-01-02T00-00-00.000Z", &COMPLETE[..2]),
+            ("2020-01-03T00-00-00.000Z", &of_one),
+            ("before-the-upgrade", COMPLETE),
+        ];
+        for (own, expected) in [
+            (COMPLETE, [false, false, true, true]),
+            (&COMPLETE[..2], [true, false, true, true]),
+            (&[BEGIN, r#"{"end":{"snapshots":0}}"#], [true; 4]),
+        ] {
+            let parent = tempfile::tempdir().unwrap();
+            earlier.iter().for_each(|(name, lines)| write(&parent.path().join(name), lines));
+            let series = Series::open(parent.path(), &ALL).unwrap();
+            assert!(Series::open(parent.path(), &ALL).is_err_and(|why| why.exit == Exit::Refused));
+            assert_eq!(series.previous(), [earlier[0].0, earlier[1].0].map(|name| parent.path().join(name)));
+            write(&series.next, own);
+            series.prune(1).unwrap();
+            assert_eq!(earlier.map(|(name, _)| parent.path().join(name).exists()), expected, "{own:?}");
+        }
+    }
+}
