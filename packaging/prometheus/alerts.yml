@@ -162,6 +162,21 @@ groups:
           summary: "{{ $value }} replicas are to move, and that number does not change."
           description: "See what they wait for: `quorate moves`."
 
+      - alert: QuorateBackupOverdue
+        expr: time() - (max by (job, virtual_storage) (last_over_time(quorate_last_backup_timestamp_seconds[1h])) > 0) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The last complete backup of {{ $labels.virtual_storage }} is {{ $value | humanizeDuration }} old."
+          description: "See why the job fails that runs `quorate repo backup --all`."
+
+      - alert: QuorateBackupMissing
+        expr: max by (job, virtual_storage) (last_over_time(quorate_last_backup_timestamp_seconds[1h])) == 0
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of {{ $labels.virtual_storage }} is recorded."
+          description: "Run `quorate repo backup --all --under DIRECTORY --keep 7` every day."
+
       - alert: QuorateReplicasUnplaced
         expr: max by (job) (last_over_time(quorate_placement_unplaced_replicas[5m])) > 0
         for: 10m

@@ -153,3 +153,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="QuorateCertificateExpires",job="bad"}', value: 1}
           - {labels: '{alertname="QuorateSidecarCertificateExpires",job="bad"}', value: 1}
+
+  - name: an old or missing backup alerts, and one that any supervisor knows as recent does not
+    interval: 30m
+    input_series:
+      - {series: 'quorate_last_backup_timestamp_seconds{job="old",instance="s1",virtual_storage="default"}', values: 60x60}
+      - {series: 'quorate_last_backup_timestamp_seconds{job="none",instance="s1",virtual_storage="default"}', values: 0x60}
+      - {series: 'quorate_last_backup_timestamp_seconds{job="good",instance="s1",virtual_storage="default"}', values: 60x48 86400x12}
+      - {series: 'quorate_last_backup_timestamp_seconds{job="good",instance="s2",virtual_storage="default"}', values: 60x60}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing",job!=""})
+        eval_time: 25h
+        exp_samples: []
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing",job!=""})
+        eval_time: 27h
+        exp_samples:
+          - {labels: '{alertname="QuorateBackupOverdue",job="old"}', value: 1}
+          - {labels: '{alertname="QuorateBackupMissing",job="none"}', value: 1}
