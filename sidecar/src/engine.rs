@@ -5,7 +5,7 @@ use crate::{
     doubts::Doubts,
     findings::Findings,
     handshake::{self, Version1Peers},
-    link::{Link, Network, SilentPeers, Stream},
+    link::{Arrivals, Link, Network, SilentPeers, Stream},
     mailbox::{Caller, Event, Notice},
     metadata::MetadataBudget,
     options::Options,
@@ -23,7 +23,7 @@ use crate::{
         quarantine::Quarantine,
         sampling::Sampler,
     },
-    snapshot::{Snapshots, TRANSFERS_MAX, outvoted},
+    snapshot::{Snapshots, TRANSFERS_MAX, attempts::Attempts, outvoted},
     store::{Batches, Store},
     survey, sweep,
     throttle::Throttle,
@@ -111,6 +111,9 @@ pub enum Error {
     /// The log's disk has failed. A write may have been applied.
     #[error("the log cannot be written or read: {0}")]
     Log(Arc<io::Error>),
+    /// A catch-up makes no progress.
+    #[error("{0}")]
+    Stalled(BoxError),
     /// The primary has no room for the write. It had no effect.
     #[error("{0}")]
     DiskFull(io::Error),
@@ -148,9 +151,11 @@ pub(crate) struct Shared {
     pub(crate) repositories: Repositories,
     pub(crate) exports: Semaphore,
     pub(crate) imports: Arc<Semaphore>,
+    pub(crate) attempts: Attempts,
     pub(crate) snapshot_rate: Throttle,
     pub(crate) replay_rate: Throttle,
     pub(crate) silent: SilentPeers,
+    pub(crate) arrivals: Arrivals,
     pub(crate) version_1_peers: Version1Peers,
     links: Mutex<HashMap<(Storage, bool), Link>>,
     /// The same moment on the monotonic clock and on the store's.
@@ -296,7 +301,9 @@ impl Engine {
             repositories: Repositories::default(),
             exports: Semaphore::new(TRANSFERS_MAX),
             imports: Arc::new(Semaphore::new(TRANSFERS_MAX)),
+            attempts: Attempts::default(),
             silent: SilentPeers::default(),
+            arrivals: Arrivals::default(),
             version_1_peers: Version1Peers::default(),
             links: Mutex::default(),
             opened: Instant::now(),

@@ -70,6 +70,28 @@ impl SilentPeers {
     }
 }
 
+#[derive(Default)]
+struct Arrival {
+    /// The messages that have begun to arrive.
+    incomplete: usize,
+    last: Option<Instant>,
+}
+
+/// When each peer's messages have arrived, for any repository.
+#[derive(Default)]
+pub(crate) struct Arrivals(Mutex<BTreeMap<Storage, Arrival>>);
+
+impl Arrivals {
+    fn with<T>(&self, peer: &Storage, access: impl FnOnce(&mut Arrival) -> T) -> T {
+        access(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(peer.clone()).or_default())
+    }
+
+    /// Whether a message is arriving, or has within this time.
+    pub(crate) fn is_sending(&self, peer: &Storage, within: Duration) -> bool {
+        self.with(peer, |arrival| arrival.incomplete > 0 || arrival.last.is_some_and(|last| last.elapsed() < within))
+    }
+}
+
 /// One stream, opened when it is needed. It closes with the last clone.
 #[derive(Clone)]
 pub(crate) struct Link(mpsc::Sender<Outgoing>);
@@ -149,7 +171,14 @@ async fn pump(
 /// Passes the messages of a stream to their repositories, until it fails or ends.
 pub(crate) async fn receive(shared: &Arc<Shared>, from: Storage, mut stream: Framed) -> io::Result<()> {
     while !stream.has_ended().await? {
-        let (MessageHead { path, message, standing }, entries) = stream.read_message(&shared.store.spool).await?;
+        shared.arrivals.with(&from, |arrival| arrival.incomplete += 1);
+        let read = stream.read_message(&shared.store.spool).await;
+        shared.arrivals.with(&from, |arrival| {
+            arrival.incomplete -= 1;
+            arrival.last = read.is_ok().then(Instant::now);
+        });
+
+        let (MessageHead { path, message, standing }, entries) = read?;
         if !entries.is_empty() {
             // A write that meets a full disk would leave its replica in doubt.
             shared.store.disk.room().check(Need::Serving, 0)?;

@@ -33,6 +33,8 @@ pub struct Options {
     pub ready_timeout: Duration,
     /// The transfer of a snapshot breaks off after it. Imports and removals then get `write_timeout` to end. Default: one hour.
     pub import_timeout: Duration,
+    /// An export is given up if it sends nothing for so long. Writes pause until its first byte. Default: 15 minutes.
+    pub export_timeout: Duration,
     /// A repository that is called is verified when this time has passed since its last verification. Default: a day.
     pub verify_interval: Option<Duration>,
     /// The rate of all snapshots that this node sends, and that of its replay to replicas out of sync. Default: 100 MiB a second.
@@ -77,6 +79,7 @@ impl Default for Options {
             write_timeout: Duration::from_secs(600),
             ready_timeout: Duration::from_secs(1),
             import_timeout: Duration::from_secs(3_600),
+            export_timeout: Duration::from_secs(900),
             verify_interval: Some(Duration::from_secs(86_400)),
             snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
             volatile_methods: BTreeSet::new(),

@@ -6,6 +6,8 @@
 //! | 2 | length, its complement, bytes, checksum | frames | all fields by name |
 //!
 //! The checksum covers the frame's number, so that no frame is lost or repeated unnoticed. [`handshake`](crate::handshake) chooses the version.
+//!
+//! In a snapshot an empty frame is the end in version 1, and precedes a [`Signal`] in version 2.
 
 use crate::{
     checksum,
@@ -27,6 +29,8 @@ use xxhash_rust::xxh3::Xxh3;
 const FRAME_MAX: u32 = 16 << 20;
 /// How long a transfer may make no progress. No transport notices a frozen process.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
+/// The interval of [`Signal::Waiting`].
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn unless_stalled<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(STALLED_AFTER, step).await?
@@ -107,6 +111,20 @@ pub(crate) struct SnapshotHead {
     #[serde(default)]
     pub(crate) replaces_writes: bool,
 }
+
+/// In place of a snapshot's head, or of a chunk.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Signal {
+    /// The service is still at work.
+    Waiting,
+    Failed(String),
+    Complete,
+}
+
+/// The error that the source of a snapshot has sent.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct ExportFailed(String);
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(2_048);
@@ -248,7 +266,45 @@ impl Framed {
                 replaces_writes: false,
             })
         } else {
-            self.read().await
+            decode(&self.read_snapshot_frame().await?.ok_or_else(|| invalid("a snapshot has no head"))?)
+        }
+    }
+
+    /// `None`: the snapshot is complete.
+    pub(crate) async fn read_snapshot_frame(&mut self) -> io::Result<Option<Vec<u8>>> {
+        loop {
+            let frame = unless_stalled(self.read_bytes()).await?;
+            if !frame.is_empty() {
+                return Ok(Some(frame));
+            }
+            let signal = if self.version == 1 { Signal::Complete } else { unless_stalled(self.read()).await? };
+            match signal {
+                Signal::Waiting => {}
+                Signal::Failed(why) => return Err(io::Error::other(ExportFailed(why))),
+                Signal::Complete => return Ok(None),
+            }
+        }
+    }
+
+    /// A peer of version 1 learns only of the end.
+    pub(crate) async fn signal(&mut self, signal: Signal) -> io::Result<()> {
+        if self.version > 1 {
+            self.write_bytes(&[]).await?;
+            self.write(&signal).await?;
+        } else if matches!(signal, Signal::Complete) {
+            self.write_bytes(&[]).await?;
+        }
+        self.flush().await
+    }
+
+    /// Keeps the receiver of a snapshot waiting during this work. Gives the work up if the receiver is gone.
+    pub(crate) async fn keep_alive<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
+        let mut work = pin!(work);
+        loop {
+            match tokio::time::timeout(KEEPALIVE_INTERVAL, &mut work).await {
+                Ok(done) => return Ok(done),
+                Err(_) => self.signal(Signal::Waiting).await?,
+            }
         }
     }
 
@@ -300,5 +356,25 @@ impl Framed {
         }
         payload.file = Some(file.finish().await?);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::sleep;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_receiver_waits_ten_minutes_for_an_export_but_not_for_a_frozen_source() {
+        let streams = <[_; 2]>::from(tokio::io::duplex(1_024));
+        let [mut source, mut receiver] = streams.map(|stream| Framed { version: 2, ..Framed::new(Box::new(stream)) });
+        let export = async {
+            source.keep_alive(sleep(Duration::from_secs(600))).await?;
+            source.write_bytes(b"data").await?;
+            source.flush().await
+        };
+        let ((), frame) = tokio::try_join!(export, receiver.read_snapshot_frame()).unwrap();
+        assert_eq!(frame.unwrap(), b"data");
+        assert_eq!(receiver.read_snapshot_frame().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -90,6 +90,9 @@ pub(super) struct Sidecar {
     /// The transfer of a snapshot breaks off after this time
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = time, help_heading = "Tuning")]
     import_timeout: Duration,
+    /// An export is given up if it sends nothing for this time. Writes pause until its first byte
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = time, help_heading = "Tuning")]
+    export_timeout: Duration,
     /// The rate per second of all snapshots that this node sends, and that of its replay to replicas out of sync
     #[arg(long, value_name = "MIB", default_value = "100", value_parser = mebibytes, help_heading = "Tuning")]
     snapshot_rate: NonZeroU64,
@@ -250,6 +253,7 @@ impl Sidecar {
         (options.import_timeout, options.snapshot_bytes_per_second) = (self.import_timeout, self.snapshot_rate);
         options.verify_interval = Some(self.verify_every).filter(|interval| !interval.is_zero());
         options.caller_keys = self.caller_key.iter().map(ToString::to_string).collect();
+        options.export_timeout = self.export_timeout;
         options.sample_timeout = self.sample_timeout;
         options.handler_timeout = self.handler_timeout;
         options.outvoted_bytes_max = self.outvoted_size.get();

@@ -1,5 +1,6 @@
 //! The task of one repository: feeds events to its [`Replica`], and carries out the effects. It decides nothing.
 
+mod catch_up;
 mod checks;
 
 use crate::{
@@ -57,6 +58,7 @@ struct Driver {
     resting: Vec<oneshot::Sender<()>>,
     callers: HashMap<CallId, mpsc::UnboundedSender<Result<Notice, Error>>>,
     snapshots: HashMap<u64, Snapshot>,
+    catch_up: catch_up::CatchUp,
     /// With whether they are throttled.
     own_links: HashMap<(Storage, bool), Link>,
     /// What the service is doing.
@@ -83,6 +85,7 @@ pub(crate) async fn run(
         resting: Vec::new(),
         callers: HashMap::new(),
         snapshots: HashMap::new(),
+        catch_up: catch_up::CatchUp::default(),
         own_links: HashMap::new(),
         work: JoinSet::new(),
         fetches: JoinSet::new(),
@@ -140,7 +143,7 @@ impl Driver {
                 }
             };
             let input = match timeout(wake.map_or(LINGER, |wake| wake.since(self.shared.now())), next).await {
-                Ok(event) => event?.and_then(|event| self.accept(event)),
+                Ok(event) => event?.and_then(|event| self.accept(event, &replica)),
                 Err(_) if wake.is_some() => Some((Input::Timer.into(), None)),
                 Err(_) => {
                     self.report(replica.lags()).await?;
@@ -159,7 +162,9 @@ impl Driver {
             if self.has_lost_writes(&replica).await {
                 self.step(&mut replica, Input::Resync.into()).await?;
             }
+            self.observe_catch_up(&input, replica.state());
             wake = self.step(&mut replica, input).await?;
+            self.watch_catch_up(&replica);
             self.report_doubt(replica.state());
             self.log.end_step().await?;
             told.into_iter().for_each(|told| _ = told.send(()));
@@ -226,7 +231,11 @@ impl Driver {
     }
 
     /// The input for an event, with who waits for it.
-    fn accept(&mut self, event: Event) -> Option<(protocol::Event<Payload>, Option<oneshot::Sender<()>>)> {
+    fn accept(
+        &mut self,
+        event: Event,
+        replica: &Replica<Payload>,
+    ) -> Option<(protocol::Event<Payload>, Option<oneshot::Sender<()>>)> {
         let input = match event {
             Event::Input(Input::Ended(call)) => self.callers.remove(&call).map(|_| Input::Ended(call))?,
             Event::Input(input) => input,
@@ -255,6 +264,8 @@ impl Driver {
                 Input::Snapshot(ticket, header)
             }
             Event::Trim(Trim { log, expired, oversize, excess }) => {
+                // Only a lack of space may make an import futile.
+                let oversize = replica.snapshot_pin(self.shared.now()).map_or(oversize, |pin| oversize.min(pin));
                 (log == self.log.head.log).then_some(Input::Trim { expired, excess: excess.max(oversize) })?
             }
             Event::LogDamaged => return None,
@@ -302,6 +313,7 @@ impl Driver {
             Effect::ResetLog { start, snapshot } => {
                 // A snapshot's ticket is random, and has served as the number of the log while its rows were stored.
                 let log = snapshot.unwrap_or_else(random);
+                self.end_snapshot(log, Some(replica.state()));
                 self.log.head.changed = Some(shared.now().0);
                 self.log.alone(move |store, path, head| store.reset(path, head, log, start)).await?;
             }
@@ -341,14 +353,18 @@ impl Driver {
                 );
             }
             Effect::FetchSnapshot(ticket, claim) => {
+                let Some(attempt) = self.begin_snapshot(ticket, &claim, replica.state()) else {
+                    return Ok(Some(Input::Snapshot(ticket, None)));
+                };
                 let mailbox = self.mailbox.clone();
                 let fetching = self.fetches.spawn(async move {
-                    let fetched = snapshot::fetch(&shared, &path, claim).await;
-                    mailbox.post(Event::Fetched(ticket, fetched.ok()));
+                    let fetched = snapshot::fetch(&shared, &path, claim, attempt).await;
+                    mailbox.post(Event::Fetched(ticket, fetched));
                 });
                 self.snapshots.insert(ticket, Snapshot::Fetching(fetching));
             }
             Effect::DropSnapshot(ticket) => {
+                self.end_snapshot(ticket, None);
                 if let Some(Snapshot::Fetching(fetching)) = self.snapshots.remove(&ticket) {
                     fetching.abort();
                 }

@@ -79,7 +79,9 @@ impl Ended {
             Error::Incomplete(_) => Self::invalid(error.to_string()),
             Error::NoQuorum => unavailable(Outcome::Refused, &error.to_string()),
             Error::Service(_) => unavailable(Outcome::Crashed, &error.to_string()),
-            Error::Unconfirmed | Error::Log(_) => unavailable(Outcome::Interrupted, &error.to_string()),
+            Error::Unconfirmed | Error::Stalled(_) | Error::Log(_) => {
+                unavailable(Outcome::Interrupted, &error.to_string())
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The control streams of supervisors. Over them the engine asks for what needs the database, so it needs no address or credential of it.
 
 use super::{Node, holdings, usage};
-use crate::doubts::CheckResult;
+use crate::{Error, doubts::CheckResult, snapshot::attempts::Failure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate::{
@@ -195,7 +195,16 @@ impl Session<'_> {
                 node.engine.order(&path, order);
             }
             V1(ToSidecar::Command(path, id, command)) => {
-                self.spawn(id, async move { node.engine.command(&path, command).await });
+                let outgoing = (self.version > 1).then(|| self.outgoing.clone());
+                self.spawn(id, async move {
+                    let result = node.engine.command(&path, command).await;
+                    if let (Err(Error::Stalled(why)), Some(outgoing)) = (&result, outgoing)
+                        && let Some(Failure::Source(_)) = why.downcast_ref()
+                    {
+                        _ = send(&outgoing, &SidecarMessage::SourceFailed(id));
+                    }
+                    result
+                });
             }
             V1(ToSidecar::Measure(id)) => {
                 let outgoing = self.outgoing.clone();

@@ -17,6 +17,8 @@ const REJOIN: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_
 const STEADY_AFTER: Duration = Duration::from_secs(60);
 /// How long a replica whose response differs keeps its data while other replicas may yet agree with it.
 const VOTE_WITHIN: Duration = Duration::from_secs(30);
+/// How long a replica has for the replay after its import, before the size limit of the log applies again.
+const REPLAY_WITHIN: Duration = Duration::from_secs(3_600);
 /// The silence after which a replica is left alone, unless a call waits for it.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
@@ -83,6 +85,8 @@ pub(super) struct Peer {
     import: Backoff,
     import_at: Timestamp,
     stuck_since: Timestamp,
+    /// When it was last known to import, unless it has caught up since.
+    importing_at: Option<Timestamp>,
     /// With the ticket under which it asks to join.
     trial: Option<(u64, Trial)>,
     /// Whether it has asked to join since its last status, which may be from before it lost its log.
@@ -111,6 +115,7 @@ impl Peer {
             import: IMPORT,
             import_at: now,
             stuck_since: now,
+            importing_at: None,
             trial: None,
             is_asking: false,
             returned_at: None,
@@ -171,6 +176,12 @@ impl Peer {
         self.is_responsive(now).then_some(self.applied)
     }
 
+    /// The same for a replica whose snapshot would be in vain without the log.
+    pub(super) fn snapshot_pin(&self, now: Timestamp, history: &History) -> Option<u64> {
+        let is_on_its_way = self.status?.is_importing || !self.needs_import(history);
+        self.pin(now).filter(|_| is_on_its_way && self.importing_at.is_some_and(|at| now.since(at) < REPLAY_WITHIN))
+    }
+
     pub(super) fn exported(&mut self, position: Position) {
         self.applied = position.index;
     }
@@ -197,6 +208,7 @@ impl Peer {
         self.doubt = doubt;
         self.is_asking = false;
         if status.is_importing {
+            self.importing_at = Some(now);
             self.import_at = now.after(self.import.next());
             return;
         }
@@ -216,6 +228,9 @@ impl Peer {
             self.confirmed = Some(self.confirmed.map_or(mark, |confirmed| confirmed.max(mark)));
         }
         self.applied = position.index;
+        if position == history.head() {
+            self.importing_at = None;
+        }
         if was_stuck || (status.has_gap && status.round.number >= self.rewound_in) {
             *round += 1;
             (self.sent, self.rewound_in) = (status.received.min(history.head().index), *round);

@@ -139,6 +139,10 @@ impl<B: Clone> Primary<B> {
         self.peers.values().filter_map(|peer| peer.pin(now)).min()
     }
 
+    pub(super) fn snapshot_pin(&self, now: Timestamp, local: &Local<B>) -> Option<u64> {
+        self.peers.values().filter_map(|peer| peer.snapshot_pin(now, local.certain()?)).min()
+    }
+
     /// Ends all calls that have begun. A write that the service executes goes on without its call.
     pub(super) fn end(self, step: &mut Step<B>, local: &mut Local<B>) {
         let write = if let Some(Task::Write { call, .. }) = &mut local.task { call.take() } else { None };

@@ -128,6 +128,11 @@ impl<B: Clone> Replica<B> {
         }
     }
 
+    /// The index after which replicas need the log, because they import a snapshot or have just done so.
+    pub(crate) fn snapshot_pin(&self, now: Timestamp) -> Option<u64> {
+        if let Role::Primary(primary) = &self.role { primary.snapshot_pin(now, &self.local) } else { None }
+    }
+
     /// What to keep of an idle replica.
     #[must_use]
     pub fn suspend(&self) -> Option<Suspended> {

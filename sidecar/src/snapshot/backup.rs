@@ -1,6 +1,6 @@
 //! Backups. To the protocol an export is a read, and a restore is a write whose execution is an import.
 
-use super::{Data, transfer::FIRST_BYTE_WITHIN};
+use super::{Data, transfer::next_chunk};
 use crate::{
     engine::{Engine, Error, Shared},
     mailbox::Notice,
@@ -61,7 +61,7 @@ impl Engine {
 
         let sent = async {
             let mut data = shared.snapshots.export(path);
-            let first = timeout(FIRST_BYTE_WITHIN, data.try_next()).await?;
+            let first = next_chunk(shared, &mut data).await;
             drop(pause);
             match &first {
                 Ok(_) => announce(condition, ExportStart::Data { version }, &to).await?,
@@ -75,7 +75,7 @@ impl Engine {
                     shared.snapshot_rate.pass(chunk.len()).await;
                     unless_stalled(async { to.send(chunk).await.map_err(io::Error::other) }).await?;
                 }
-                next = unless_stalled(data.try_next()).await?;
+                next = next_chunk(shared, &mut data).await?;
             }
             Ok(())
         };

@@ -1,5 +1,6 @@
 //! Whole repositories: how a service offers them, by gRPC methods or by commands, and how they travel.
 
+pub(crate) mod attempts;
 pub(crate) mod backup;
 mod commands;
 mod methods;

@@ -2,7 +2,11 @@
 //!
 //! The rows and the chunks of the export each end with a mark, so that a stream that breaks off is never imported.
 
-use super::outvoted;
+use super::{
+    Data,
+    attempts::{Attempt, Failure},
+    outvoted,
+};
 use crate::{
     engine::Shared,
     findings::Kind,
@@ -12,9 +16,10 @@ use crate::{
     payload::{CHUNK, Payload},
     protocol::{Call, Claim, Event, Input, SnapshotHeader},
     service::{digests, handlers, succeeds},
-    wire::{Framed, Hello, SnapshotHead, Versions, unless_stalled},
+    wire::{ExportFailed, Framed, Hello, Signal, SnapshotHead, Versions},
 };
-use futures_util::{TryStreamExt as _, stream};
+use bytes::Bytes;
+use futures_util::{TryFutureExt as _, TryStreamExt as _, stream};
 use quorate::rules::{ids::Storage, sidecar::Condition};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
@@ -22,8 +27,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// How long writes may pause for the first byte of an export.
-pub(super) const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(30);
+/// How long writes may pause for a handler that has outlived its call, beyond `handler_timeout`: the service may have to restart.
+const RESTART_WITHIN: Duration = Duration::from_secs(20);
+/// How long a primary of version 1 may take for a snapshot's head, beyond the write that it waits for.
+const VERSION_1_HEAD_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum number of snapshots that a node sends at a time, and that it receives.
 pub(crate) const TRANSFERS_MAX: usize = 32;
 /// The number of rows that are read from the store at a time.
@@ -37,22 +44,30 @@ pub(crate) async fn serve(
     claim: Claim,
     mut stream: Framed,
 ) -> io::Result<()> {
-    let _turn = timeout(shared.options.write_timeout, shared.exports.acquire()).await?;
+    let limit = shared.options.write_timeout;
     let replaces_writes = shared.findings.has(path, &from, Kind::Lost);
-    let mut call = shared.repositories.mailbox(shared, path).call(Call::Export(claim, from));
-    let Ok(Notice::Export { header, mut responses, pause }) =
-        timeout(shared.options.write_timeout, call.next()).await?
-    else {
-        return Ok(());
+    let paused = async {
+        let turn = shared.exports.acquire().await;
+        let mut call = shared.repositories.mailbox(shared, path).call(Call::Export(claim, from));
+        (turn, call.next().await, call)
     };
-    let failed =
-        |error: &io::Error| shared.findings.set(path, &shared.name, Condition::Failing(format!("export: {error}")));
-    timeout(FIRST_BYTE_WITHIN, handlers::until_ended_unless_verified(shared, path)).await?;
-    tracing::info!(path, index = header.position.index, "an export begins");
-    let digest = if stream.version > 1 { digest_of_source(shared, path).await } else { None };
-    let mut data = shared.snapshots.export(path).inspect_err(failed);
-    let mut next = timeout(FIRST_BYTE_WITHIN, data.try_next()).await.map_err(io::Error::from).inspect_err(failed)??;
+    let (_turn, notice, _call) = stream.keep_alive(timeout(limit, paused)).await??;
+    let Ok(Notice::Export { header, mut responses, pause }) = notice else { return Ok(()) };
+
+    let has_digest = stream.version > 1;
+    let begin = async {
+        let limit = shared.options.handler_timeout + RESTART_WITHIN;
+        timeout(limit, handlers::until_ended_unless_verified(shared, path)).await.map_err(|_| {
+            io::Error::other(format!("the handler of a call that broke off may still run after {limit:?}"))
+        })?;
+        tracing::info!(path, index = header.position.index, "an export begins");
+        let digest = if has_digest { digest_of_source(shared, path).await } else { None };
+        let mut data = shared.snapshots.export(path);
+        Ok((digest, next_chunk(shared, &mut data).await?, data))
+    };
+    let (digest, mut next, mut data) = wait_for_service(shared, path, &mut stream, begin).await?;
     drop(pause);
+
     let digest_varies = shared.digests.has_varied();
     stream.write_snapshot_head(&SnapshotHead { header, digest, digest_varies, replaces_writes }).await?;
     stream.flush().await?;
@@ -73,15 +88,43 @@ pub(crate) async fn serve(
     stream.write(&None::<()>).await?;
     while let Some(data_chunk) = next {
         for chunk in data_chunk.chunks(CHUNK) {
-            shared.snapshot_rate.pass(chunk.len()).await;
+            stream.keep_alive(shared.snapshot_rate.pass(chunk.len())).await?;
             stream.write_bytes(chunk).await?;
         }
         stream.flush().await?;
-        next = unless_stalled(data.try_next()).await?;
+        next = wait_for_service(shared, path, &mut stream, next_chunk(shared, &mut data)).await?;
     }
     shared.findings.clear(path, &shared.name, Kind::Failing);
-    stream.write_bytes(&[]).await?;
+    stream.signal(Signal::Complete).await?;
     stream.shutdown().await
+}
+
+/// The next part of an export, for which the service has `export_timeout`.
+pub(super) async fn next_chunk(shared: &Shared, data: &mut Data) -> io::Result<Option<Bytes>> {
+    let limit = shared.options.export_timeout;
+    timeout(limit, data.try_next()).await.map_err(|_| {
+        io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("the service has sent no data within {limit:?}; see --export-timeout"),
+        )
+    })?
+}
+
+/// Tells the receiver and operators if this part of an export fails.
+async fn wait_for_service<T>(
+    shared: &Shared,
+    path: &str,
+    stream: &mut Framed,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let result = stream.keep_alive(work).await?;
+    if let Err(error) = &result {
+        tracing::warn!(%error, path, "the export has failed");
+        shared.findings.set(path, &shared.name, Condition::Failing(format!("export: {error}")));
+        stream.signal(Signal::Failed(format!("the export on {} has failed: {error}", shared.name))).await?;
+        stream.shutdown().await?;
+    }
+    result
 }
 
 /// A snapshot without a digest is better than none.
@@ -102,18 +145,54 @@ pub(crate) struct Fetched {
     pub(crate) head: SnapshotHead,
     stream: Framed,
     _turn: OwnedSemaphorePermit,
+    attempt: Attempt,
 }
 
-/// Asks the primary, and reads the header.
-pub(crate) async fn fetch(shared: &Shared, path: &str, claim: Claim) -> io::Result<(SnapshotHeader, Fetched)> {
+/// Asks the primary, and reads the header. Counts a failure.
+pub(crate) async fn fetch(
+    shared: &Shared,
+    path: &str,
+    claim: Claim,
+    attempt: Attempt,
+) -> Option<(SnapshotHeader, Fetched)> {
+    match read_head(shared, path, claim, attempt.clone()).await {
+        Ok(fetched) => Some((fetched.head.header, fetched)),
+        Err(error) => {
+            shared.attempts.add_failure(path, &attempt, source_failure(&error));
+            None
+        }
+    }
+}
+
+fn is_of_export(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<ExportFailed>())
+}
+
+/// For an error of the stream from the primary.
+fn source_failure(error: &io::Error) -> Failure {
+    Failure::Source(if is_of_export(error) {
+        error.to_string()
+    } else {
+        format!("the primary's snapshot has broken off: {error}")
+    })
+}
+
+async fn read_head(shared: &Shared, path: &str, claim: Claim, attempt: Attempt) -> io::Result<Fetched> {
     let _turn = Arc::clone(&shared.imports).acquire_owned().await.map_err(io::Error::other)?;
     let primary = claim.primary.clone().ok_or(io::ErrorKind::NotFound)?;
     let hello = Hello::Export { from: shared.name.clone(), path: path.to_owned(), claim, versions: Versions::OWN };
     let mut stream = handshake::open(shared, &primary, &hello).await?;
-    let head =
-        timeout(shared.options.write_timeout + digests::PAUSE_MAX + FIRST_BYTE_WITHIN, stream.read_snapshot_head())
-            .await??;
-    Ok((head.header, Fetched { head, stream, _turn }))
+
+    // A primary of a later version has timeouts of its own, and says that it is still at work.
+    let limit = if stream.version == 1 { shared.options.write_timeout + VERSION_1_HEAD_WITHIN } else { Duration::MAX };
+    let asked = Instant::now();
+    let head = timeout(limit, stream.read_snapshot_head()).await?;
+    // After a broken stream the wait may have been the network's.
+    if head.as_ref().err().is_none_or(is_of_export) {
+        attempt.set_paused(asked.elapsed());
+    }
+    attempt.note_progress();
+    Ok(Fetched { head: head?, stream, _turn, attempt })
 }
 
 /// What is known of the data that an import replaces.
@@ -135,8 +214,9 @@ pub(crate) async fn import(
     replaced: Replaced,
 ) -> Event<Payload> {
     let mut differs = false;
+    let attempt = fetched.attempt.clone();
     let import = async {
-        let Fetched { head, mut stream, _turn } = fetched;
+        let Fetched { head, mut stream, _turn, attempt } = fetched;
         receive_responses(shared, log, &mut stream).await?;
         match replaced {
             Replaced::Uncertain if has_data_of(shared, path, &head).await => {
@@ -146,7 +226,7 @@ pub(crate) async fn import(
             Replaced::Outvoted(log) => outvoted::keep(shared, path, log).await,
             Replaced::Uncertain | Replaced::Other => {}
         }
-        receive_data(shared, path, stream).await?;
+        receive_data(shared, path, stream, attempt).await?;
 
         let Some(expected) = head.digest else { return Ok(()) };
         match digests::compute(shared, path, shared.options.write_timeout).await {
@@ -160,6 +240,11 @@ pub(crate) async fn import(
             _ => Ok(()),
         }
     };
+    let import = import.inspect_err(|error| {
+        let of_source = error.get_ref().and_then(|inner| inner.downcast_ref::<Failure>()).cloned();
+        let failure = of_source.unwrap_or_else(|| Failure::Target(format!("import: {error}")));
+        shared.attempts.add_failure(path, &attempt, failure);
+    });
     let has_succeeded = succeeds(shared, path, "import", import).await;
     if differs { Event::ImportDiffers } else { Input::Imported(has_succeeded).into() }
 }
@@ -178,19 +263,23 @@ async fn receive_responses(shared: &Shared, log: u64, stream: &mut Framed) -> io
     Ok(())
 }
 
-async fn receive_data(shared: &Arc<Shared>, path: &str, stream: Framed) -> io::Result<()> {
+async fn receive_data(shared: &Arc<Shared>, path: &str, stream: Framed, attempt: Attempt) -> io::Result<()> {
     tracing::info!(path, "an import begins");
     let began = Instant::now();
     let limit = shared.options.import_timeout;
     let data = stream::try_unfold(stream, move |mut stream| async move {
         if began.elapsed() > limit {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("it takes longer than {limit:?}")));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("it takes longer than {limit:?}; see --import-timeout"),
+            ));
         }
-        let chunk = unless_stalled(stream.read_bytes()).await?;
-        Ok((!chunk.is_empty()).then(|| (chunk.into(), stream)))
+        let chunk = stream.read_snapshot_frame().await.map_err(|error| io::Error::other(source_failure(&error)))?;
+        Ok(chunk.map(|chunk| (chunk.into(), stream)))
     });
     let (of, name, mut bytes) = (Arc::clone(shared), path.to_owned(), 0);
-    let progress = move |chunk: &bytes::Bytes| {
+    let progress = move |chunk: &Bytes| {
+        attempt.note_progress();
         bytes += chunk.len() as u64;
         of.findings.set(&name, &of.name, Condition::Importing { bytes });
     };

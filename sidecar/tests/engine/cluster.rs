@@ -59,6 +59,8 @@ pub struct ServiceState {
     pub lists: Mutex<HashMap<String, Vec<String>>>,
     pub last_write: Mutex<HeaderMap>,
     pub imports: Mutex<u32>,
+    /// While it is set, imports wait. They are counted before.
+    pub holds_imports: watch::Sender<bool>,
     /// While it is set, writes wait after they have changed the data.
     pub holds_responses: watch::Sender<bool>,
     /// While it is set, exports wait before they read the data. They are counted before.
@@ -196,6 +198,7 @@ impl Snapshots for Service {
 
     async fn import(&self, request: tonic::Request<Streaming<ImportRequest>>) -> Replied<ImportReply> {
         *self.imports.lock().unwrap() += 1;
+        self.holds_imports.subscribe().wait_for(|holds| !holds).await.unwrap();
         let messages: Vec<ImportRequest> = request.into_inner().try_collect().await?;
         // As a careless service does, it responds with success also if the data is incomplete.
         if let Some(last) = messages.last().filter(|last| last.is_last && !self.habits().ignores_imports) {

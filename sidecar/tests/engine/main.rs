@@ -9,6 +9,7 @@ mod disks;
 mod failovers;
 mod metadata;
 mod recorded;
+mod retries;
 mod services;
 mod versions;
 
