@@ -12,13 +12,10 @@ use crate::{
     refusal, sidecar,
 };
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use quorate::rules::health::error_tracker::Traffic;
 use std::{pin::pin, sync::Arc};
 use tonic::{Status, body::Body};
-
-/// Has a sidecar ask its service whether it accepts the path of a new repository.
-const CREATED_KEY: &str = "quorate-created";
 
 /// A write in progress.
 pub(super) struct Write {
@@ -112,7 +109,6 @@ impl Write {
             if self.creator.as_ref().is_some_and(Creator::is_tentative) {
                 // It may have been created before any node was known to be a sidecar.
                 sidecar_routes.check_path(&self.call)?;
-                self.call.head.headers.insert(CREATED_KEY, HeaderValue::from_static("1"));
             }
             return self.sidecar.try_once(sidecar_routes, &mut self.call, &route, Traffic::Write).await;
         }

@@ -16,7 +16,7 @@ use crate::{
     metadata::{self, VIRTUAL_STORAGE, encoded},
     refusal::{self, REPLICA_OUTDATED},
 };
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use quorate::{
     Error,
     fencing::FenceRefusal,
@@ -28,9 +28,15 @@ use quorate::{
     },
 };
 use routes::{Routes, SidecarRoute};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::Instant;
 use tonic::{Code, Status};
+
+/// Any router may just have created the repository. A sidecar that does not know the path asks its service whether it accepts it.
+const CREATED_KEY: &str = "quorate-created";
 
 /// The state of one call across its attempts at sidecars.
 #[derive(Default)]
@@ -72,6 +78,10 @@ impl Attempts {
         call.is_idempotent = true;
         let headers = &mut call.head.headers;
         headers.insert(VIRTUAL_STORAGE, encoded(primary.virtual_storage.as_str()));
+        let may_be_new = calls.options.create && !route.is_confirmed.load(Ordering::Relaxed);
+        if may_be_new {
+            headers.insert(CREATED_KEY, HeaderValue::from_static("1"));
+        }
         if let Some(earlier) = call.age.given.or(call.effect.was_applied.then_some(Duration::ZERO)) {
             let age = earlier.saturating_add(call.age.arrived.elapsed());
             headers.insert(AGE_KEY, u64::try_from(age.as_millis()).unwrap_or(u64::MAX).into());
@@ -84,6 +94,9 @@ impl Attempts {
             Ok(response) => match self.confirmed(response, call, is_write).await {
                 Ok(response) => {
                     call.effect.is_acknowledged = is_write;
+                    if may_be_new {
+                        route.is_confirmed.store(true, Ordering::Relaxed);
+                    }
                     call.progress.note_served(&calls.supervisor);
                     if is_write && let Some(trailers) = response.trailers() {
                         count_write(calls, primary, began, trailers);

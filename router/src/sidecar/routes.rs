@@ -22,7 +22,7 @@ use quorate::{
 };
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
     time::Duration,
 };
 use tokio::time::timeout;
@@ -38,12 +38,14 @@ pub(crate) struct SidecarRoute {
     pub(super) primary: Arc<Primary>,
     route: Route,
     pub(super) header: HeaderValue,
+    /// Whether the primary has confirmed a call with it.
+    pub(super) is_confirmed: AtomicBool,
 }
 
 impl SidecarRoute {
     fn new(primary: Arc<Primary>, route: Route) -> Arc<Self> {
         let header = encoded(&serde_json::to_string(&route).unwrap_or_default());
-        Arc::new(Self { primary, route, header })
+        Arc::new(Self { primary, route, header, is_confirmed: AtomicBool::new(false) })
     }
 
     pub(super) fn repository(&self) -> RepositoryId {

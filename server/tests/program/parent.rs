@@ -138,8 +138,17 @@ fn a_path_that_the_export_rejects_leaves_no_repository() {
     let service = ["--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"];
     let cluster =
         crate::process::Cluster::start_with(&[&[export, "--import=true", "--remove=true"], &service[..]].concat());
-    let refused = Client::of(&cluster, 0).put("key", &[("quorate-path", "odd")]).unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
+    std::thread::scope(|scope| {
+        for client in [0, 1, 2].map(|router| Client::of(&cluster, router)) {
+            scope.spawn(move || {
+                for _ in 0..3 {
+                    let refused = client.put("key", &[("quorate-path", "odd")]).unwrap_err();
+                    // Another router may discard the repository during the call.
+                    assert!([Code::InvalidArgument, Code::NotFound].contains(&refused.code()), "{refused}");
+                }
+            });
+        }
+    });
     until("it is discarded", || {
         let (code, listed, _) = cluster.ask(&["repo", "list"]);
         code == 0 && !listed.contains("odd")

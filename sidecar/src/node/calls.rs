@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 const PATH_KEY: &str = "quorate-path";
 const REQUEST_ID_KEY: &str = "quorate-request-id";
-/// The router has just created the repository, and discards it if the write has no effect.
+/// A router may just have created the repository, and then discards it if no write has an effect.
 const CREATED_KEY: &str = "quorate-created";
 /// The keys `quorate-*` that reach the service, beside those of the engine.
 const OF_SERVICES: [&str; 3] = [PATH_KEY, REPOSITORY_KEY, REQUEST_ID_KEY];
@@ -146,6 +146,13 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
     let of = text(headers, "quorate-virtual-storage").unwrap_or_default();
     node.membership.serves(&of).map_err(|why| Ended::new(Outcome::Refused, Code::Unavailable, why))?;
     let claim = route.claim.clone();
+    let arrived = tokio::time::Instant::now();
+    if headers.contains_key(CREATED_KEY)
+        && let Err(why) = new_paths::check(&node.engine.shared, &path).await
+    {
+        let why = format!("the path {path:?} is not allowed for a new repository: {why}");
+        return Err(Ended::new(Outcome::Invalid, Code::InvalidArgument, why));
+    }
     let response = if kind == Some(b"read") {
         for_service(&mut head.headers);
         node.engine.read(&path, route, Request::from_parts(head, Body::new(body.map_err(Into::into)))).await
@@ -163,15 +170,18 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
         let id = RequestId(xxh3_128(&[method.as_bytes(), b" ", id.as_bytes()].concat()));
         let crashes = text(headers, CRASHES_KEY).and_then(|crashes| crashes.parse().ok()).unwrap_or(0);
         let age = text(headers, AGE_KEY).map(|age| Duration::from_millis(age.parse().unwrap_or(u64::MAX)));
-        let is_created = headers.contains_key(CREATED_KEY);
         let _running = node.writes.lock().unwrap_or_else(PoisonError::into_inner).subscribe();
         for_service(&mut head.headers);
-        if is_created && let Err(why) = new_paths::check(&node.engine.shared, &path).await {
-            let why = format!("the path {path:?} is not allowed for a new repository: {why}");
-            return Err(Ended::new(Outcome::Invalid, Code::InvalidArgument, why));
-        }
         let request = Request::from_parts(head, without_pauses(body, node.upload_timeout));
-        node.engine.write(&path, route, id, age.map(|age| Retry { age, crashes }), request).await
+        node.engine
+            .write(
+                &path,
+                route,
+                id,
+                age.map(|age| Retry { age: age.saturating_add(arrived.elapsed()), crashes }),
+                request,
+            )
+            .await
     };
     if let Err(Error::Refused(Refusal::Fenced(known))) = &response
         && (known.primary.is_none() || known.repository != claim.repository)

@@ -1,5 +1,5 @@
 //! Asks the service whether it accepts the path of a repository that a router has just created. If it rejects the export, the repository
-//! could never get a second replica or a backup. Its first write is then refused without an effect, and the router discards it.
+//! could never get a second replica or a backup. Its calls are then refused without an effect, and the router discards it.
 
 use crate::engine::Shared;
 use futures_util::TryStreamExt as _;
@@ -17,10 +17,14 @@ pub(crate) struct NewPaths([Mutex<String>; STRIPES]);
 
 /// Fails with the service's reason.
 pub(crate) async fn check(shared: &Shared, path: &str) -> io::Result<()> {
-    let mut accepted = shared.new_paths.0[xxh3_64(path.as_bytes()) as usize % STRIPES].lock().await;
     let key = path.to_owned();
     let is_unknown = shared.blocking(move |store| Ok(store.load(&key)?.1.durable.fence.is_none()));
-    if *accepted == path || !is_unknown.await.unwrap_or(false) {
+    if !is_unknown.await.unwrap_or(false) {
+        return Ok(());
+    }
+
+    let mut accepted = shared.new_paths.0[xxh3_64(path.as_bytes()) as usize % STRIPES].lock().await;
+    if *accepted == path {
         return Ok(());
     }
     match timeout(EXPORT_TIMEOUT, shared.snapshots.export(path).try_for_each(|_| ready(Ok(())))).await {
