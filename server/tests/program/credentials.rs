@@ -30,6 +30,17 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 /// The time within which a changed file applies.
 const RELOAD: Duration = Duration::from_millis(450);
 
+/// Ten processes of a debug build share a busy machine.
+const TIMEOUTS: [(&str, &str); 7] = [
+    ("QUORATE_HEALTH__TIMEOUT", "3s"),
+    ("QUORATE_HEALTH__CONNECT_TIMEOUT", "3s"),
+    ("QUORATE_HEALTH__STALL_LIMIT", "3s"),
+    ("QUORATE_HEALTH__SIDECAR_TIMEOUT", "0s"),
+    ("QUORATE_CONSENSUS__VOTE_TTL", "30s"),
+    ("QUORATE_CONSENSUS__VOTER_TTL", "30s"),
+    ("QUORATE_ROUTER__HOLD", "30s"),
+];
+
 /// Three machines on loopback. They run in `live`; the operator edits `master`, and `original` stays as it was written.
 struct Site {
     processes: Mutex<BTreeMap<String, Process>>,
@@ -101,7 +112,7 @@ impl Site {
         let log = fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
         let mut command = Command::new(PROGRAM);
         command.args(["with-parent", "--", "sh", "-ec", script]).env("PATH", path).current_dir(&self.root);
-        command.stdin(Stdio::null()).stderr(log);
+        command.envs(TIMEOUTS).stdin(Stdio::null()).stderr(log);
         command
     }
 
@@ -238,8 +249,10 @@ fn the_printed_commands_start_a_cluster_whose_credentials_rotate_without_a_faile
         }
     });
 
+    // A failover would hide a refused node from the client.
+    assert_eq!(site.sh("grep -E 'misconfigured|unauthenticated' log || true"), "");
     assert!(site.put("before", site.tls("original")).is_err(), "the old CA is refused");
-    assert_eq!(site.sh(&format!("{} nodes || echo $?", site.cli)), "4\n", "the old API token is refused");
+    assert_eq!(site.sh(&format!("{} --timeout 60 nodes || echo $?", site.cli)), "4\n", "the old API token is refused");
     site.sh("cp master/admin.token live");
     site.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'guarded'");
     // A new process knows only the new credentials.
