@@ -15,12 +15,15 @@ use quorate::{
     },
     transport::grpc::{NodeChannel, set_grpc_timeout},
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tonic::{Code, Status, metadata::MetadataMap};
 
 /// Maximum size of a request's metadata as HTTP/2 counts it: keys, values, and 32 bytes for each.
 pub(super) const METADATA_MAX: usize = 1_024 * 1_024;
+/// Maximum size of the large metadata of all calls that have no response yet.
+const LARGE_TOTAL_MAX: usize = 64 * METADATA_MAX;
 
 /// Names the virtual storage, if there are several.
 pub(super) const VIRTUAL_STORAGE: &str = "quorate-virtual-storage";
@@ -125,13 +128,32 @@ pub(super) fn size(headers: &HeaderMap) -> usize {
     headers.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum()
 }
 
-pub(super) fn check_size(headers: &HeaderMap) -> Result<(), Status> {
-    let size = size(headers);
-    if size <= METADATA_MAX {
-        return Ok(());
+/// Bounds the memory of calls with much metadata. Ordinary calls are bounded by their number, so large ones cannot crowd them out.
+#[derive(Clone)]
+pub(crate) struct LargeMetadata {
+    ordinary_max: usize,
+    bytes: Arc<Semaphore>,
+}
+
+impl LargeMetadata {
+    pub(super) fn new(ordinary_max: usize) -> Self {
+        Self { ordinary_max, bytes: Arc::new(Semaphore::new(LARGE_TOTAL_MAX)) }
     }
-    let what = format!("the call has {size} bytes of metadata, and the router allows {METADATA_MAX}");
-    Err(refusal::status(Code::ResourceExhausted, refusal::INVALID_CALL, what))
+
+    /// Counts a call until the result is dropped.
+    pub(super) fn reserve(&self, headers: &HeaderMap) -> Result<Option<SemaphorePermit<'_>>, Status> {
+        let size = size(headers);
+        if size <= self.ordinary_max {
+            return Ok(None);
+        } else if size > METADATA_MAX {
+            let what = format!("the call has {size} bytes of metadata, and the router allows {METADATA_MAX}");
+            return Err(refusal::status(Code::ResourceExhausted, refusal::INVALID_CALL, what));
+        }
+        self.bytes.try_acquire_many(size as u32).map(Some).map_err(|_| {
+            let what = format!("calls with {} MiB of metadata wait already", LARGE_TOTAL_MAX >> 20);
+            refusal::status(Code::Unavailable, refusal::TOO_MANY_WAIT, what)
+        })
+    }
 }
 
 /// Refuses an empty id, as from an unset variable: all such writes would pass as retries of the first one.
@@ -149,4 +171,21 @@ pub(super) fn encoded(text: &str) -> HeaderValue {
     let encoded = utf8_percent_encode(text, UNSAFE).to_string();
     // Cannot fail: only printable ASCII is left.
     HeaderValue::try_from(encoded).unwrap_or_else(|_| HeaderValue::from_static(""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_metadata_is_bounded_in_bytes_and_leaves_room_for_ordinary_calls() {
+        let of = |bytes| HeaderMap::from_iter([(http::header::COOKIE, "x".repeat(bytes).try_into().unwrap())]);
+        let budget = LargeMetadata::new(1_000);
+        let large = of(METADATA_MAX - size(&of(0)));
+        let mut waiting: Vec<_> = (0..64).map(|_| budget.reserve(&large).unwrap()).collect();
+        assert_eq!(budget.reserve(&of(1_000)).unwrap_err().code(), Code::Unavailable);
+        assert!(budget.reserve(&of(900)).is_ok());
+        waiting.pop();
+        assert!(budget.reserve(&large).is_ok());
+    }
 }

@@ -78,9 +78,10 @@ impl Service {
         let calls = &*self.protocols.calls;
         let (mut head, body) = request.into_parts();
         let deadline = grpc_timeout(&head.headers).and_then(|timeout| Instant::now().checked_add(timeout));
-        if let Err(status) = check_method(&head.uri).and_then(|()| metadata::check_size(&head.headers)) {
-            return status.into_http();
-        }
+        let _reservation = match check_method(&head.uri).and_then(|()| calls.large_metadata.reserve(&head.headers)) {
+            Ok(reservation) => reservation,
+            Err(status) => return status.into_http(),
+        };
         let body = ReplayBody::new(body, calls.buffered.clone());
         let Some(Classified { kind, is_guess }) = calls.options.classify(head.uri.path()) else {
             metadata::strip(&mut head.headers);

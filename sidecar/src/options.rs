@@ -23,8 +23,10 @@ pub struct Options {
     /// Entries are kept this long, so that a replica can replay them after a restart. Default: one hour.
     pub log_age_max: Duration,
     /// The size of all logs together, beyond which the oldest entries go at once. Default: 4 GiB. The responses of the last ten
-    /// minutes are kept beside it.
+    /// minutes are kept beside it. The log is smaller on a disk with little room.
     pub log_bytes_max: u64,
+    /// If a small write to the sidecar's directory takes longer, a [`Sidecar`](crate::Sidecar) is down. Default: 20 seconds; at least one.
+    pub disk_timeout: Duration,
     /// The size of a write's request, and of its response. Default: 1 GiB.
     pub write_bytes_max: u64,
     /// If a write takes longer, the service [hangs](crate::Engine::until_overdue). Default: ten minutes.
@@ -75,6 +77,7 @@ impl Default for Options {
         Self {
             log_age_max: Duration::from_secs(3_600),
             log_bytes_max: 4 << 30,
+            disk_timeout: Duration::from_secs(20),
             write_bytes_max: 1 << 30,
             write_timeout: Duration::from_secs(600),
             ready_timeout: Duration::from_secs(1),

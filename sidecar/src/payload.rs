@@ -260,7 +260,6 @@ impl Spool {
     }
 
     /// The same for a response. It may use more of the disk, because its loss would leave the replica in doubt.
-    #[expect(dead_code)]
     pub(crate) async fn receive_response(
         &self,
         headers: &HeaderMap,

@@ -17,6 +17,10 @@ pub struct Metric {
     pub help: &'static str,
 }
 
+const fn node_gauge(name: &'static str, help: &'static str) -> Metric {
+    Metric { name, kind: Kind::Gauge, labels: &["virtual_storage", "storage"], help }
+}
+
 /// How the values of a metric are stored.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Kind {
@@ -270,40 +274,33 @@ pub const REPLICATIONS_QUEUED: Metric = Metric {
            replication",
 };
 /// Replication lag in writes.
-pub const SIDECAR_LAG_WRITES: Metric = Metric {
-    name: "quorate_sidecar_lag_writes",
-    kind: Kind::Gauge,
-    labels: &["virtual_storage", "storage"],
-    help: "Log entries that out-of-sync replicas lack, over the repositories whose primary is this sidecar",
-};
+pub const SIDECAR_LAG_WRITES: Metric = node_gauge(
+    "quorate_sidecar_lag_writes",
+    "Log entries that out-of-sync replicas lack, over the repositories whose primary is this sidecar",
+);
 /// Replication lag in bytes.
-pub const SIDECAR_LAG_BYTES: Metric = Metric {
-    name: "quorate_sidecar_lag_bytes",
-    kind: Kind::Gauge,
-    labels: &["virtual_storage", "storage"],
-    help: "The size of those entries",
-};
+pub const SIDECAR_LAG_BYTES: Metric = node_gauge("quorate_sidecar_lag_bytes", "The size of those entries");
+/// The size of a log.
+pub const SIDECAR_LOG_BYTES: Metric =
+    node_gauge("quorate_sidecar_log_bytes", "The size of the entries in the sidecar's log");
+/// The limit of a log.
+pub const SIDECAR_LOG_LIMIT_BYTES: Metric = node_gauge(
+    "quorate_sidecar_log_limit_bytes",
+    "The size to which it trims them: --log-size, or less if its disk has little room",
+);
+/// Free space.
+pub const SIDECAR_DISK_FREE_BYTES: Metric =
+    node_gauge("quorate_sidecar_disk_free_bytes", "Free space on the disk of its --data");
 /// Snapshots in progress.
-pub const SIDECAR_IMPORTS: Metric = Metric {
-    name: "quorate_sidecar_imports",
-    kind: Kind::Gauge,
-    labels: &["virtual_storage", "storage"],
-    help: "Snapshots that the sidecar is importing",
-};
+pub const SIDECAR_IMPORTS: Metric = node_gauge("quorate_sidecar_imports", "Snapshots that the sidecar is importing");
 /// Progress of snapshots.
-pub const SIDECAR_IMPORT_BYTES: Metric = Metric {
-    name: "quorate_sidecar_import_bytes",
-    kind: Kind::Gauge,
-    labels: &["virtual_storage", "storage"],
-    help: "Bytes that it has received of them",
-};
+pub const SIDECAR_IMPORT_BYTES: Metric =
+    node_gauge("quorate_sidecar_import_bytes", "Bytes that it has received of them");
 /// Replicas that have diverged.
-pub const SIDECAR_DIVERGED: Metric = Metric {
-    name: "quorate_sidecar_diverged",
-    kind: Kind::Gauge,
-    labels: &["virtual_storage", "storage"],
-    help: "Its replicas that differed from the others in the last hour, and needed a snapshot",
-};
+pub const SIDECAR_DIVERGED: Metric = node_gauge(
+    "quorate_sidecar_diverged",
+    "Its replicas that differed from the others in the last hour, and needed a snapshot",
+);
 /// Expiry of a sidecar's certificates. The daemon records it.
 pub const SIDECAR_CERTIFICATE_EXPIRY: Metric = Metric {
     name: "quorate_sidecar_certificate_expiry_timestamp_seconds",
@@ -458,6 +455,9 @@ pub const ALL: &[&Metric] = &[
     &REPLICATION,
     &SIDECAR_LAG_WRITES,
     &SIDECAR_LAG_BYTES,
+    &SIDECAR_LOG_BYTES,
+    &SIDECAR_LOG_LIMIT_BYTES,
+    &SIDECAR_DISK_FREE_BYTES,
     &SIDECAR_IMPORTS,
     &SIDECAR_IMPORT_BYTES,
     &SIDECAR_DIVERGED,

@@ -3,7 +3,8 @@
 use super::{Meter, metrics, recorder::names};
 use crate::rules::{
     ids::NodeId,
-    sidecar::{Check, Totals},
+    placement::Space,
+    sidecar::{Check, Details, Totals},
 };
 use std::fmt::Display;
 use tracing::{debug, info, warn};
@@ -29,9 +30,27 @@ pub(crate) fn inventory_failed(node: &NodeId, error: &dyn Display) {
 }
 
 impl Meter {
+    /// Updates the sizes of a sidecar's log and disk, and forgets those that it does not report.
+    pub(crate) fn sidecar_disk(&self, node: &NodeId, details: &Details, space: Option<Space>) {
+        let Some(to) = self.recorder() else { return };
+        for (metric, bytes) in [
+            (&metrics::SIDECAR_LOG_BYTES, details.log_bytes),
+            (&metrics::SIDECAR_LOG_LIMIT_BYTES, details.log_limit_bytes),
+            (&metrics::SIDECAR_DISK_FREE_BYTES, space.map(|space| space.capacity.saturating_sub(space.used))),
+        ] {
+            match bytes {
+                Some(bytes) => to.set(metric, &names(node), bytes as f64),
+                None => to.forget(metric, &names(node)),
+            }
+        }
+    }
+
     /// Updates what a sidecar has reported. `None`: it does not report.
     pub(crate) fn sidecar(&self, node: &NodeId, totals: Option<&Totals>) {
         let Some(to) = self.recorder() else { return };
+        if totals.is_none() {
+            self.sidecar_disk(node, &Details::default(), None);
+        }
         let Totals { lag_writes, lag_bytes, imports, import_bytes, diverged } = totals.copied().unwrap_or_default();
         for (metric, value) in [
             (&metrics::SIDECAR_LAG_WRITES, lag_writes),

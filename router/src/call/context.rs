@@ -13,7 +13,7 @@ use super::{
 use crate::{
     background::Background,
     decision::{self, Decision, Facts, Failure, Wait},
-    metadata::{self, PATH_KEY, Route, encoded},
+    metadata::{self, LargeMetadata, PATH_KEY, Route, encoded},
     options::RouterOptions,
     refusal,
     traffic::RecentTraffic,
@@ -48,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) waiting: Arc<Waiting>,
     pub(crate) traffic: Arc<RecentTraffic>,
     pub(crate) buffered: BufferedTotal,
+    pub(crate) large_metadata: LargeMetadata,
     pub(crate) phases: watch::Receiver<Phase>,
 }
 
@@ -67,6 +68,7 @@ impl Shared {
             options: Arc::new(options),
             background,
             buffered: BufferedTotal::default(),
+            large_metadata: LargeMetadata::new(SHARED_METADATA_MAX),
             phases,
         }
     }

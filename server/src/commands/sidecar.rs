@@ -75,9 +75,12 @@ pub(super) struct Sidecar {
     /// How long the log is kept. A replica that is down for longer needs snapshots
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = time, help_heading = "Tuning")]
     log_age: Duration,
-    /// The size of the log, beyond which its oldest entries go
+    /// The size of the log, beyond which its oldest entries go. They go earlier on a disk with little room
     #[arg(long, value_name = "MIB", default_value = "4096", value_parser = mebibytes, help_heading = "Tuning")]
     log_size: NonZeroU64,
+    /// If a small write to --data takes longer, the node is down until it ends. Less than 1s counts as 1s
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = time, help_heading = "Tuning")]
+    disk_timeout: Duration,
     /// The largest request of a write, and its largest response
     #[arg(long, value_name = "MIB", default_value = "1024", value_parser = mebibytes, help_heading = "Tuning")]
     write_size: NonZeroU64,
@@ -254,6 +257,7 @@ impl Sidecar {
         options.verify_interval = Some(self.verify_every).filter(|interval| !interval.is_zero());
         options.caller_keys = self.caller_key.iter().map(ToString::to_string).collect();
         options.export_timeout = self.export_timeout;
+        options.disk_timeout = self.disk_timeout;
         options.sample_timeout = self.sample_timeout;
         options.handler_timeout = self.handler_timeout;
         options.outvoted_bytes_max = self.outvoted_size.get();

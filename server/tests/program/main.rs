@@ -4,6 +4,7 @@ mod backups;
 mod copies;
 mod credentials;
 mod daily;
+mod disks;
 mod doubts;
 mod drills;
 mod exit_codes;

@@ -93,7 +93,7 @@ pub(crate) fn replica(cluster: &Cluster) -> &'static str {
 }
 
 /// Of a metric, over all sidecars.
-fn sum_of(cluster: &Cluster, metric: &str) -> f64 {
+pub(crate) fn sum_of(cluster: &Cluster, metric: &str) -> f64 {
     let mut socket = TcpStream::connect(("127.0.0.1", cluster.port)).unwrap();
     socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     let text = io::read_to_string(socket).unwrap();

@@ -37,6 +37,7 @@ pub(super) enum Cause {
     Epochs,
     Log,
     Lineage,
+    Disk,
     Service,
 }
 

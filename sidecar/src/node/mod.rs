@@ -10,9 +10,9 @@
 //! | `identity`, `identity_files` | which process holds each node's name |
 //! | `holdings` | what the node has at a path |
 //! | `recovery` | the calls of `quorate recover` |
-//! | `health` | whether the node serves |
+//! | `health`, `watchdog` | whether the node serves; whether its disk hangs |
 //! | `usage` | how full the node is |
-//! | `upstream` | connections to a service in another process |
+//! | `upstream`, `metadata_limit` | connections to a service in another process; how much metadata it takes |
 
 mod backup;
 mod calls;
@@ -26,10 +26,12 @@ mod identity_files;
 #[cfg(test)]
 mod identity_tests;
 mod membership;
+mod metadata_limit;
 mod peers;
 mod recovery;
 mod upstream;
 mod usage;
+mod watchdog;
 
 pub use upstream::connect;
 
@@ -246,6 +248,7 @@ impl Sidecar {
         tasks.spawn(control::forward(Arc::clone(&node), requests));
         tasks.spawn(Arc::clone(&node.membership.identity).keep());
         tasks.spawn(usage::watch(Arc::clone(&node)));
+        tasks.spawn(watchdog::watch_disk(Arc::clone(&node)));
         tasks.spawn(health::publish(Arc::clone(&node)));
         tasks.spawn(health::watch_service(Arc::clone(&node), service::channel(own), snapshots));
         Ok(Self { node, fence, _tasks: tasks })

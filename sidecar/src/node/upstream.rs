@@ -1,5 +1,6 @@
 //! Connections to a service in another process.
 
+use super::metadata_limit::MetadataLimit;
 use crate::{
     Body, NotSent,
     service::{handlers::Line, rewind::Rewindable},
@@ -29,6 +30,7 @@ const RESENDS_MAX: u32 = 3;
 struct Pool {
     address: NodeAddress,
     options: DialOptions,
+    metadata: MetadataLimit,
     /// Each call in progress has a clone of its connection's `Arc`.
     connections: Mutex<Vec<(Connection, Arc<()>)>>,
 }
@@ -48,6 +50,9 @@ impl Pool {
     }
 
     async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        if let Some(refusal) = self.metadata.refusal(request.uri().path(), request.headers()).await? {
+            return Ok(refusal.into_http());
+        }
         let (connection, slot) = self.with_room().map_err(|error| NotSent(error.into()))?;
         match send(connection, request).await {
             Ok(response) => Ok(response.map(|body| {
@@ -97,7 +102,12 @@ pub fn connect(
     address: NodeAddress,
 ) -> Result<BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>, DialError> {
     let options = DialOptions { reconnect_pause_max: RECONNECT_PAUSE, ..DialOptions::default() };
-    let pool = Arc::new(Pool { address, options, connections: Mutex::default() });
+    let pool = Arc::new(Pool {
+        metadata: MetadataLimit::of(address.clone()),
+        address,
+        options,
+        connections: Mutex::default(),
+    });
     pool.with_room()?;
     Ok(BoxCloneSyncService::new(tower::service_fn(move |request| Arc::clone(&pool).call(request))))
 }

@@ -1,15 +1,10 @@
 //! How full the node is, for placement: the sizes of its repositories, as the service tells them, and its disk.
 
 use super::{Node, holdings::SizedPaths};
-use crate::{Snapshots, findings::Kind};
+use crate::{Snapshots, disk::space, findings::Kind};
 use futures_util::{TryStreamExt as _, future::join};
-use quorate::rules::{ids::RepositoryId, placement::Space, sidecar::Usage};
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use quorate::rules::{ids::RepositoryId, sidecar::Usage};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout},
@@ -29,14 +24,6 @@ pub(super) struct Meter {
     pub(super) directory: Option<PathBuf>,
     pub(super) last: watch::Sender<Usage>,
     pub(super) sized: SizedPaths,
-}
-
-/// As `df` counts: blocks that are reserved for root are not there.
-fn space(directory: &Path) -> Option<Space> {
-    let disk = rustix::fs::statvfs(directory).ok()?;
-    let used = disk.f_blocks.saturating_sub(disk.f_bfree).saturating_mul(disk.f_frsize);
-    Some(Space { used, capacity: used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize)) })
-        .filter(|space| space.capacity > 0)
 }
 
 impl Meter {

@@ -155,7 +155,7 @@ impl Job {
                 response = Status::invalid_argument(why).into_http();
             }
             let (head, body) = response.into_parts();
-            shared.store.spool.receive(&head.headers, body, shared.options.write_bytes_max).await
+            shared.store.spool.receive_response(&head.headers, body, shared.options.write_bytes_max).await
         };
         let responded = self.unless_expired(line, responded);
         let received = to_its_end(shared, &write.method, shared.options.write_timeout, responded).await;

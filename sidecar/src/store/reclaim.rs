@@ -40,8 +40,11 @@ pub(super) fn make_room_to_open(disk: &Disk, bodies: &Path) -> io::Result<()> {
         }
     }
     files.sort();
-    for (_, file) in files.into_iter().take_while(|_| disk.measure().shortfall(Need::Retention) > 0) {
+    for (_, file) in files {
         fs::remove_file(file)?;
+        if disk.measure().shortfall(Need::Retention) == 0 {
+            break;
+        }
     }
     Ok(())
 }

@@ -209,8 +209,9 @@ fn the_epoch_log_goes_on_after_a_full_disk_and_keeps_each_later_record() {
         drop(store);
         let mut all = RecordsQuery::default();
         all.limit = usize::MAX;
-        let records = FileEpochStore::open(disk.join("epochs")).unwrap().latest_records(&all).unwrap();
-        assert_eq!((records.epochs.len(), records.writes.len()), (400, 400));
+        let store = FileEpochStore::open(disk.join("epochs")).unwrap();
+        assert!((1..=400).all(|id| store.record(RepositoryId(id)).is_some()));
+        assert_eq!(store.latest_records(&all).unwrap().writes.len(), 400);
     });
 }
 

@@ -315,6 +315,7 @@ impl<C: Clone + Send + Sync + 'static> ControlStream<C> {
         let id = self.node.node();
         let ControlConfig { cluster, shared, sidecars, meter, .. } = &*self.config;
         meter.sidecar(id, Some(&report.totals));
+        meter.sidecar_disk(id, &details, report.usage.space);
         if let Some(stamp) = details.stamp {
             sidecars.observe(&id.virtual_storage, &Roster::of(id.storage.clone(), stamp.into()));
         }

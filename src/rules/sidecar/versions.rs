@@ -135,6 +135,10 @@ pub struct Details {
     pub certificate_expiry: std::collections::BTreeMap<String, u64>,
     /// Its replicas that are in doubt.
     pub doubts: Doubts,
+    /// The size of the entries in its log.
+    pub log_bytes: Option<u64>,
+    /// The size to which it trims them, by its settings and its free space.
+    pub log_limit_bytes: Option<u64>,
     /// The repositories whose calls make no progress in it.
     #[doc(hidden)]
     pub stalls: Vec<Stall>,
@@ -157,6 +161,8 @@ impl Default for Details {
             has_digest: None,
             certificate_expiry: [].into(),
             doubts: Doubts::default(),
+            log_bytes: None,
+            log_limit_bytes: None,
             stalls: Vec::new(),
             slow_writes: BTreeSet::new(),
             instance: None,

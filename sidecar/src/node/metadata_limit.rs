@@ -1,0 +1,128 @@
+//! Keeps a call from the service if its metadata is beyond the limit of the service's gRPC library.
+//!
+//! Libraries reset such a call, or close its connection with all other calls, and either looks like a crash during a write. Few announce
+//! their limits. So unusually large metadata is first sent with a health check, on a connection of its own.
+
+use crate::{NotSent, metadata};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
+use http_body_util::{BodyExt as _, Full};
+use quorate::transport::{DialOptions, NodeAddress, grpc::dial};
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
+use tonic::{Code, Status, body::Body};
+use tower::{BoxError, ServiceExt as _};
+
+/// Every common library accepts this by default.
+const ALWAYS_ACCEPTED: Size = Size { keys: 90, bytes: (8 << 10) - PSEUDO_HEADERS };
+/// Between [`ALWAYS_ACCEPTED`] and this size gRPC's C core refuses calls at random, and at this size nearly all.
+const RANDOM_UP_TO: usize = (16 << 10) - PSEUDO_HEADERS;
+/// So many probes must pass, so that none passes by chance.
+const PROBES: usize = 3;
+/// Room for `:method`, `:scheme`, `:authority`, `:path` and `user-agent`.
+const PSEUDO_HEADERS: usize = 320;
+/// Maximum number of connections for probes.
+const CONNECTIONS_MAX: usize = 8;
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an accepted size needs no probe. The service may restart with another limit.
+const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy)]
+struct Size {
+    keys: usize,
+    bytes: usize,
+}
+
+impl Size {
+    fn is_within(self, limit: Self) -> bool {
+        self.keys <= limit.keys && self.bytes <= limit.bytes
+    }
+}
+
+pub(super) struct MetadataLimit {
+    address: NodeAddress,
+    connections: Semaphore,
+    accepted: Mutex<Option<(Size, Instant)>>,
+}
+
+impl MetadataLimit {
+    pub(super) fn of(address: NodeAddress) -> Self {
+        Self { address, connections: Semaphore::new(CONNECTIONS_MAX), accepted: Mutex::default() }
+    }
+
+    fn accepted(&self) -> MutexGuard<'_, Option<(Size, Instant)>> {
+        self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The status for a call that must not be sent. Its code is not ambiguous, so it costs no digest.
+    pub(super) async fn refusal(&self, method: &str, headers: &HeaderMap) -> Result<Option<Status>, NotSent> {
+        let size = Size { keys: headers.len(), bytes: metadata::size(headers) + method.len() };
+        let covers = |(known, since): (Size, Instant)| size.is_within(known) && since.elapsed() < REMEMBERED_FOR;
+        if size.is_within(ALWAYS_ACCEPTED) || self.accepted().is_some_and(covers) {
+            return Ok(None);
+        }
+
+        let probed = timeout(TIMEOUT, Box::pin(self.probe(headers, size))).await;
+        if probed.map_err(|_| NotSent("the service does not respond to a probe".into()))?.map_err(NotSent)? {
+            // Whether a longer value passes also depends on how it compresses.
+            *self.accepted() = Some((Size { bytes: size.bytes.min(RANDOM_UP_TO), ..size }, Instant::now()));
+            return Ok(None);
+        }
+        Ok(Some(Status::invalid_argument(format!(
+            "the service refuses metadata of {} keys and {} bytes, quorate's own included: stay within {} keys and {} bytes, \
+             or raise the limit of its gRPC library",
+            size.keys, size.bytes, ALWAYS_ACCEPTED.keys, ALWAYS_ACCEPTED.bytes
+        ))))
+    }
+
+    /// Whether the service accepts such metadata. Fails if it accepts no call at all.
+    async fn probe(&self, headers: &HeaderMap, size: Size) -> Result<bool, BoxError> {
+        let _connection = self.connections.acquire().await?;
+        let bytes = if size.bytes > ALWAYS_ACCEPTED.bytes { size.bytes.max(RANDOM_UP_TO) } else { size.bytes };
+        if self.check_health(headers, bytes).await.is_ok() {
+            return Ok(true);
+        }
+        self.check_health(&HeaderMap::new(), 0).await?;
+        // The service may have been starting, or overloaded.
+        Ok(self.check_health(headers, bytes).await.is_ok())
+    }
+
+    /// Succeeds if the library lets the calls through, also to a service without health checks.
+    async fn check_health(&self, headers: &HeaderMap, bytes: usize) -> Result<(), BoxError> {
+        let headers = look_alike(headers, bytes)?;
+        let connection = dial(&self.address, None, DialOptions::default())?;
+        for _ in 0..PROBES {
+            let message = Body::new(Full::new(Bytes::from_static(&[0; 5])));
+            let mut check =
+                Request::post("/grpc.health.v1.Health/Check").version(http::Version::HTTP_2).body(message)?;
+            *check.headers_mut() = headers.clone();
+
+            let (head, body) = connection.clone().oneshot(check).await?.into_parts();
+            let body = body.collect().await?;
+            let code = Status::from_header_map(body.trailers().unwrap_or(&head.headers)).map(|status| status.code());
+            if head.status == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE || code == Some(Code::ResourceExhausted) {
+                return Err("the service refuses a health check".into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The same values under keys that mean nothing to the service, padded to so many bytes.
+fn look_alike(headers: &HeaderMap, bytes: usize) -> Result<HeaderMap, BoxError> {
+    let mut probe = HeaderMap::new();
+    probe.insert("content-type", HeaderValue::from_static("application/grpc"));
+    probe.insert("te", HeaderValue::from_static("trailers"));
+    probe.insert("padding", HeaderValue::from_static(""));
+    for (key, value) in headers {
+        probe.try_append(HeaderName::try_from(format!("x{key}"))?, value.clone())?;
+    }
+    probe.try_insert("padding", "0".repeat(bytes.saturating_sub(metadata::size(&probe))).try_into()?)?;
+    Ok(probe)
+}
