@@ -7,6 +7,11 @@ use crate::{
 };
 use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message as _;
+use quorate::{
+    Config,
+    rules::{ids::RepositoryId, settings::Profile},
+    store::{NewRepository, Outcome},
+};
 use std::{fs, thread, time::Instant};
 
 const NODES: [&str; 3] = ["g1", "g2", "g3"];
@@ -27,6 +32,12 @@ fn add_fourth_node(site: &Site) {
     site.change("s1", "settings watermark=100");
     site.change("s1", &format!("add-node g4 tcp://{}", site.address("g4")));
     site.until_says("s1", "status", "4 of 4 healthy");
+}
+
+/// The router of s2 would create an unknown repository, perhaps on the wrong data.
+fn assert_not_created(site: &Site, tenants: &[String]) {
+    assert_eq!(site.try_write("s2", tenants, "too early").len(), tenants.len());
+    assert_eq!(site.ask("s2", "primary tenant-0").0, 2);
 }
 
 /// `TENANTS` sets its size.
@@ -58,7 +69,7 @@ fn drill_lagging_and_moving_tenants_come_back_with_every_write() {
     site.assert_complete("s2", &tenants);
     println!("{count} tenants were written and read after {:?}", began.elapsed());
     site.until_in_sync("s2");
-    println!("all replicas were in sync after {:?}\n{}", began.elapsed(), site.ask("s2", "check").1);
+    println!("all replicas were in sync after {:?}", began.elapsed());
 
     assert!(said.contains("Removed: 1.") && !said.contains(", 0 with lagging"), "{said}");
     assert_eq!(site.ask("s2", &format!("primary {removed}")).0, 2);
@@ -115,10 +126,19 @@ fn an_interrupted_recovery_keeps_its_nodes_down_until_it_is_run_again() {
     site.sidecar("g1");
     site.supervisor("s2");
     site.until_says("s2", "node g1", "does not serve");
-    assert_ne!(site.ask("s2", "repo add tenant-0 --yes --reason=test").0, 0);
+    assert_not_created(&site, &tenants);
     assert!(site.recover("s2", 4, &["--yes"]).contains("stop the supervisors"));
     site.stop("s2");
 
+    // Another run has ended between the creation of a repository and that of its replicas.
+    site.runtime.block_on(async {
+        let config = Config::new(Profile::Default, format!("sqlite:{}", site.path("s2.db").display()));
+        let store = quorate::open_store(&config).await.unwrap();
+        let mut new = NewRepository::new("default".parse().unwrap(), tenants[0].parse().unwrap(), Vec::new());
+        new.id = Some(RepositoryId(1));
+        assert!(matches!(store.repository_create(&new).await.unwrap(), Outcome::Done(_)));
+        store.close().await.unwrap();
+    });
     assert!(site.recover("s2", 0, &["--yes"]).contains("Recovered 3 repositories"));
     site.supervisor("s2");
     site.assert_complete("s2", &tenants);
@@ -139,7 +159,7 @@ fn a_lagging_replica_is_not_recovered_while_the_others_are_down() {
     let said = site.recover("s2", 1, &["--yes"]);
     assert!(said.contains("tenant-0 of default: later writes may be on g1, g2"), "{said}");
     site.supervisor("s2");
-    assert_ne!(site.ask("s2", "repo add tenant-0 --yes --reason=test").0, 0);
+    assert_not_created(&site, &tenants);
     assert!(site.recover("s2", 4, &["--yes", "--without=g9"]).contains("cannot be given up"));
 
     site.sidecar("g2");

@@ -107,7 +107,7 @@ impl Site {
         let sqlite = format!("sqlite:{}.db", self.path(name).display());
         let node = |node: &&str| format!("{{ storage = '{node}', address = 'tcp://{}' }},", self.address(node));
         let text = format!(
-            "name = '{name}'\ndatabase.url = '{}'\nserver.socket = '{}.sock'\nrouter.listen = '{}'\n\
+            "name = '{name}'\ndatabase.url = '{}'\nserver.socket = '{}.sock'\nrouter.listen = '{}'\nrouter.create = true\n\
              [[virtual_storage]]\nname = 'default'\ndefault_replication_factor = 3\nnode = [{}]\n",
             url.unwrap_or(&sqlite),
             self.path(name).display(),

@@ -45,7 +45,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             configured.iter().filter(|storage| self.is_sidecar(&NodeId::new(of.clone(), (*storage).clone())));
         let mut nodes: BTreeMap<Storage, NodeData> = try_join_all(sidecars.map(ask)).await?.into_iter().collect();
         for storage in self.forgotten_nodes(of).await? {
-            nodes.entry(storage).or_default();
+            // It has one if a recovery has given it up since this supervisor read the epoch logs.
+            let inventory = self.stored_inventory(&NodeId::new(of.clone(), storage.clone())).await?;
+            nodes.entry(storage).or_insert(NodeData { inventory, holdings: None });
         }
         self.ensure_reports_reached().await?;
 
