@@ -21,7 +21,7 @@ const ORDERS: &[(&str, &[&str])] = &[
     ),
     ("router/src/call/", &["context", PARENT, "response", "create failing nodes progress record replay"]),
     ("router/src/library/", &["read write", "read_quorum reconcile", "attempt"]),
-    ("router/src/sidecar/", &["routes"]),
+    ("router/src/sidecar/", &["routes", "paths"]),
     (
         "server/src/",
         &[
