@@ -30,10 +30,19 @@ use std::{
 };
 use tokio::time::Instant;
 
-const MINUTE: Duration = Duration::from_secs(60);
+/// Looks twice a simulated second, for twelve minutes: backoffs are long.
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let mut ticks = tokio::time::interval(Duration::from_millis(500));
+    wait::within(what, Duration::from_secs(720), async {
+        while !holds().await {
+            ticks.tick().await;
+        }
+    })
+    .await;
+}
 
 async fn until_attempts(supervisor: &Supervisor<u64>, copies: usize, attempts: u32) {
-    wait::until_async("the copies have failed", 5 * MINUTE, async || {
+    until("the copies have failed", async || {
         let unfinished = supervisor.unfinished_copies(10).await.unwrap();
         unfinished.iter().filter(|copy| copy.attempts >= attempts).count() == copies
     })
@@ -50,7 +59,7 @@ async fn a_rebuild_takes_another_target_if_its_copy_keeps_failing() {
     *cluster.disks.read_only.lock().unwrap() = "g4";
     cluster.kill("g3").await;
     until_attempts(&cluster.one, 1, 3).await;
-    wait::until_async("it is rebuilt", LIMIT, async || cluster.assigned("r0").await == "g1 g2 g5").await;
+    until("it is rebuilt", async || cluster.assigned("r0").await == "g1 g2 g5").await;
 }
 
 #[actix::test]
@@ -61,8 +70,7 @@ async fn a_move_without_another_target_stays_and_leaves_its_slot_to_the_next() {
     cluster.one.decommission(&node("g3")).await.unwrap();
     until_attempts(&cluster.one, 2, 1).await;
     *cluster.disks.read_only.lock().unwrap() = "";
-    cluster.comes_to("r0", "g1 g2 g4").await;
-    cluster.comes_to("r1", "g1 g2 g4").await;
+    until("both have moved", async || ["r0", "r1"].map(|path| cluster.having(path)) == ["g1 g2 g4"; 2]).await;
 }
 
 #[actix::test]
@@ -70,15 +78,15 @@ async fn a_rebalancing_says_which_target_it_has_given_up_and_tries_it_again_late
     let cluster = Cluster::new(4, &["g4"]).await;
     *cluster.disks.read_only.lock().unwrap() = "g4";
     cluster.one.placement_settings_update(|settings| settings.rebalance_once = true).await.unwrap();
-    wait::until_async("the moves are rolled back", LIMIT, async || {
+    until("the moves are rolled back", async || {
         stalls(&cluster.one).await.ends_with("3 times: read-only")
             && cluster.one.placement_report().await.unwrap().counts.is_empty()
     })
     .await;
 
     *cluster.disks.read_only.lock().unwrap() = "";
-    wait::until("g4 gets a replica", 12 * MINUTE, || cluster.having("r0").ends_with("g4")).await;
-    cluster.rests().await;
+    until("g4 gets a replica", async || cluster.having("r0").ends_with("g4")).await;
+    until("the rebalancing ends", async || !cluster.one.placement_settings().rebalance_once).await;
     assert_eq!(stalls(&cluster.one).await, "");
 }
 
@@ -90,7 +98,7 @@ async fn a_deletion_that_fails_is_counted_and_backs_off_beside_one_that_hangs() 
     cluster.one.repository_erase(&path("r0")).await.unwrap();
     cluster.comes_to("r0", "g2 g3").await;
     let began = Instant::now();
-    wait::until_async("g2 has failed three times", LIMIT, async || {
+    until("g2 has failed three times", async || {
         cluster.one.placement_report().await.unwrap().deletions.iter().any(|deletion| deletion.attempts == 3)
     })
     .await;
@@ -200,7 +208,7 @@ async fn a_rebalancing_that_lacks_sizes_is_reported_until_it_has_them() {
     sidecars.lacks_sizes.store(true, Ordering::Relaxed);
     let supervisor = sidecars.supervisor(&world).await;
     supervisor.placement_settings_update(|settings| settings.rebalance = true).await.unwrap();
-    wait::until_async("it is reported", LIMIT, async || stalls(&supervisor).await.ends_with("du has failed")).await;
+    until("it is reported", async || stalls(&supervisor).await.ends_with("du has failed")).await;
     sidecars.lacks_sizes.store(false, Ordering::Relaxed);
-    wait::until_async("the report ends", LIMIT, async || stalls(&supervisor).await.is_empty()).await;
+    until("the report ends", async || stalls(&supervisor).await.is_empty()).await;
 }

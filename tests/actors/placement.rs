@@ -126,7 +126,7 @@ impl Cluster {
         wait::until_async("moves have started", LIMIT, async || copying().await == count).await;
     }
 
-    pub(crate) async fn rests(&self) {
+    async fn rests(&self) {
         let is_done = async || {
             let report = self.one.placement_report().await.unwrap();
             report.counts.is_empty() && report.deletions.is_empty() && !report.settings.rebalance_once
@@ -284,7 +284,9 @@ async fn a_move_leaves_the_primary_in_place_while_a_long_write_runs() {
     cluster.comes_to("r0", "g1 g2 g3 g4").await;
     tokio::time::sleep(3 * DELAY).await;
     assert_eq!(cluster.one.primary(&path("r0")).await.unwrap(), before);
-    assert_eq!(cluster.one.placement_report().await.unwrap().moves[0].state, MoveState::HandingOver);
+    let progress = cluster.one.placement_report().await.unwrap().moves.remove(0);
+    assert_eq!(progress.state, MoveState::HandingOver);
+    assert!(progress.stall.unwrap().starts_with("its next step has failed 3 times"));
     cluster.world.transport.last_write(Some(DELAY));
     cluster.comes_to("r0", "g2 g3 g4").await;
 }

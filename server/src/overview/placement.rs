@@ -90,7 +90,6 @@ fn shown(of: &MoveProgress, copies: &[UnfinishedCopy], sidecars: &Reports) -> Re
             }
         }
         MoveState::Delayed(why) => (why.to_string(), true),
-        MoveState::Stalled(why) => (why.clone(), true),
         MoveState::HandingOver => ("the primary changes when running writes have ended".to_owned(), false),
         MoveState::Finishing => ("finishing".to_owned(), false),
         _ => ("queued".to_owned(), false),
@@ -103,8 +102,8 @@ fn shown(of: &MoveProgress, copies: &[UnfinishedCopy], sidecars: &Reports) -> Re
         reason: planned.reason.as_str().to_owned(),
         bytes: planned.bytes,
         age_ms: millis(*age),
-        state,
-        stuck,
+        state: of.stall.clone().unwrap_or(state),
+        stuck: stuck || of.stall.is_some(),
     }
 }
 

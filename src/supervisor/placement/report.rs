@@ -80,6 +80,8 @@ pub struct MoveProgress {
     pub planned: Move,
     /// How far it is.
     pub state: MoveState,
+    /// Why its next step is overdue, if it is.
+    pub stall: Option<String>,
     /// The time since it was stored, started, or began to finish.
     pub age: Duration,
 }
@@ -96,8 +98,6 @@ pub enum MoveState {
     HandingOver,
     /// The old replica is taken off the record.
     Finishing,
-    /// Its next step is overdue, for this reason.
-    Stalled(String),
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
@@ -134,9 +134,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 | Step::RollBack(_)
                 | Step::End => usual,
             };
-            let state = stalled.remove(&one.id).map_or(state, MoveState::Stalled);
+            let stall = stalled.remove(&one.id);
             let StoredMove { virtual_storage, planned, age, repository, .. } = one;
-            Some(MoveProgress { virtual_storage, relative_path: repository?.relative_path, planned, state, age })
+            Some(MoveProgress { virtual_storage, relative_path: repository?.relative_path, planned, state, stall, age })
         };
         let deletions =
             if records.deletions.is_empty() { Vec::new() } else { self.within(store.deletions(None)).await? };
