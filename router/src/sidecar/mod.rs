@@ -108,6 +108,10 @@ impl Attempts {
             Err(failed) => failed,
         };
 
+        // The primary's disk is full.
+        if is_write && failed.failure == Failure::Refused && failed.status.code() == Code::ResourceExhausted {
+            calls.failing.failed(primary, began, WriteFailure::Primary);
+        }
         if FenceRefusal::refused_by(&failed.status).is_some_and(|responder| responder != primary.storage) {
             calls.nodes.reconnect(node.node());
         }
