@@ -92,7 +92,9 @@ async fn the_log_that_an_import_needs_outlasts_the_size_limit() {
     cluster.append("a", "second").await;
     cluster.attempt(1, None, request("Append", "busy", upload(1))).await.unwrap();
     until("the later write is trimmed", async || files(&cluster, 0, "bodies") == 0).await;
+    service.habits.lock().unwrap().tells_position = true;
     service.holds_imports.send_replace(false);
     cluster.settle("a").await;
-    assert_eq!(imports(&cluster)[2], 1);
+    // The busy repository may need an import, too, so their number says nothing.
+    assert!(service.positions.lock().unwrap().contains_key("a"), "the second write came by another import");
 }
