@@ -100,6 +100,8 @@ pub struct Facts {
     pub placement_age: Duration,
     /// The repositories whose calls wait or fail, the oldest first.
     pub stalls: Vec<Stall>,
+    /// Time since those were read.
+    pub stalls_age: Duration,
     /// The age of the oldest part that is being read again.
     pub superseded_age: Duration,
 }

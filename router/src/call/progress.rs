@@ -84,8 +84,10 @@ impl Progress {
         let step = self.0.step.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let step = match step {
             Step::Outside => return,
-            Step::Sidecar(node, repository) if supervisor.sidecar_may_have_write(&node, repository) => return,
-            Step::Sidecar(node, _) => format!("wait for {}, which has not taken them in", node.storage),
+            Step::Sidecar(node, repository) => {
+                let Some(step) = supervisor.step_at_sidecar(&node, repository) else { return };
+                step
+            }
             Step::Lookup => "wait for the lookup of the primary and its write quorum".to_owned(),
             Step::Retry(error) => format!("fail with \"{error}\""),
             Step::Acknowledgement => "wait for their acknowledgement in the database".to_owned(),

@@ -148,9 +148,13 @@ impl<T: Clone + Send + 'static> RepeatedRead<T> {
         self.value.as_ref().map(|(began, _)| *began)
     }
 
+    fn age(&self) -> Duration {
+        self.began().map_or(Duration::ZERO, |began| began.elapsed())
+    }
+
     /// The age of the last result, if a newer one is on its way.
     fn superseded_age(&self) -> Duration {
-        self.reading.as_ref().and(self.began()).map_or(Duration::ZERO, |began| began.elapsed())
+        if self.reading.is_some() { self.age() } else { Duration::ZERO }
     }
 
     fn timed(&self) -> Option<Timed<T>> {
@@ -236,6 +240,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
         if self.supervisor.database_error().is_none() {
             let supervisor = self.supervisor.clone();
             self.changes.start(&self.finished, async move { Changes::read(&supervisor).await });
+            self.states.expire_if(|states| states.iter().any(|(state, _)| state.has_unserved_calls()));
             let supervisor = self.supervisor.clone();
             self.states.start(&self.finished, async move { supervisor.repository_states().await.map(Arc::new) });
             let supervisor = self.supervisor.clone();
@@ -328,13 +333,10 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             sidecars: self.supervisor.sidecar_reports(),
             sidecar_details: self.supervisor.sidecar_details(),
             placement: self.placement.timed().and_then(|read| read.value),
-            placement_age: self.placement.began().map_or(Duration::ZERO, |began| began.elapsed()),
+            placement_age: self.placement.age(),
+            stalls_age: self.stalls.age(),
             stalls: self.stalls.timed().map(|read| read.value).unwrap_or_default(),
-            superseded_age: self
-                .stalls
-                .superseded_age()
-                .max(self.states.superseded_age())
-                .max(self.placement.superseded_age()),
+            superseded_age: self.states.superseded_age().max(self.placement.superseded_age()),
         }
     }
 

@@ -51,7 +51,7 @@ pub(crate) struct Built {
     pub(crate) data: FullOverview,
     pub(crate) from: String,
     pub(crate) source: Source,
-    /// Age of the votes, the part that is read most often.
+    /// Age of the votes and the stalls, the parts that are read most often.
     pub(crate) age: Duration,
     /// Until when it is known to be complete; `None`: the database cannot be read.
     pub(crate) complete_until: Option<CompleteUntil>,
@@ -143,7 +143,7 @@ pub(crate) fn build(facts: &Facts) -> Built {
         supervisors,
     };
     let source = if facts.database_error.is_some() { Source::Failsafe } else { Source::Memory };
-    let age = facts.cluster.as_ref().map(|cluster| cluster.age).unwrap_or_default();
+    let age = facts.cluster.as_ref().map(|cluster| cluster.age).unwrap_or_default().max(facts.stalls_age);
     let outdated_database_servers = facts.outdated_servers.clone();
     let (vacuum_blocker, router) = (facts.vacuum_blocker.clone(), facts.router.clone());
     let completeness = completeness(facts);

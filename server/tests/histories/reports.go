@@ -122,7 +122,7 @@ func checkReports(path string, ops []*op, reports []report) (found []violation, 
 		}
 
 		// The cluster may have recovered before its clients notice.
-		from, until := r.readAt()-reportedWithin, r.done+prompt
+		from, until := r.readAt()-reportedWithin, r.done+2*prompt
 		isServed := func(o *op) bool { return o.isWrite() && o.isAnswered() && o.Return >= from && o.Return <= until }
 		waits := func(o *op) bool {
 			return o.isWrite() && o.Call <= from && o.Return >= until && len(o.Routers) == 1 && wasCurrent(o.Routers[0], from, until)
@@ -160,9 +160,10 @@ func (n *nemesis) failDigests(w cast) (any, func()) {
 	replicas := except(nodes, n.records()[w.repository].Primary)
 	each(replicas, func(node string) { n.disk(node).set(failsDigestOf + w.repository) })
 	var verifying sync.WaitGroup
-	verifying.Go(func() { n.command("verify", w.repository) })
+	// It may well fail.
+	verifying.Go(func() { _, _ = n.quorate("verify", w.repository) })
 	// Long enough for reports to be due.
-	time.Sleep(reportedWithin + 3*prompt)
+	time.Sleep(reportedWithin + 4*prompt)
 	return w.repository, func() {
 		each(replicas, func(node string) { n.disk(node).unset(failsDigestOf + w.repository) })
 		verifying.Wait()

@@ -188,6 +188,13 @@ impl Sidecars {
         stalls
     }
 
+    pub(crate) fn stalled_step(&self, node: &NodeId, repository: RepositoryId) -> Option<String> {
+        self.with(node, |sidecar| {
+            sidecar.report.as_ref().ok()?;
+            Some(sidecar.details.stalls.iter().find(|stall| stall.repository == Some(repository))?.step.clone())
+        })
+    }
+
     /// A sidecar of version 1 does not tell.
     pub(crate) fn may_have_write(&self, node: &NodeId, repository: RepositoryId) -> bool {
         let may_have = self.with(node, |sidecar| {

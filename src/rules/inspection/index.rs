@@ -91,6 +91,13 @@ impl RepositoryState {
         self
     }
 
+    /// Whether its calls are observed to wait or fail, which can end at any time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_unserved_calls(&self) -> bool {
+        self.is_stalled || self.is_blocked
+    }
+
     /// The state of one repository.
     #[must_use]
     pub fn of(facts: &ElectionFacts) -> Self {

@@ -104,8 +104,19 @@ pub async fn read_repository_states(
     store: &dyn InspectionStore,
     config: &Config,
 ) -> Result<Vec<StateCount>, StoreError> {
-    let index = read_all(store).await?;
+    read_states(store, config, &Notes::new()).await
+}
+
+async fn read_states(
+    store: &dyn InspectionStore,
+    config: &Config,
+    notes: &Notes,
+) -> Result<Vec<StateCount>, StoreError> {
+    let mut index = read_all(store).await?;
     if index.last().is_some() {
+        if !notes.is_empty() {
+            index.update([], read_some(store, &notes.keys().copied().collect(), notes).await?);
+        }
         return Ok(index.states());
     }
     // A store of an earlier version may only know placements.
@@ -213,7 +224,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let read = async {
             // One read of all repositories at a time.
             let _reading = self.inner.catalog.position.lock().await;
-            read_repository_states(store, &config).await
+            read_states(store, &config, &self.notes().await).await
         };
         Ok(timeout(limit, read).await.map_err(|_| Error::Timeout(limit))??)
     }

@@ -23,7 +23,7 @@ use std::{
 use tokio::time::{Instant, timeout};
 
 /// How long a report waits for the database, which may be the very cause of a stall.
-const READ_MAX: Duration = Duration::from_secs(1);
+const READ_MAX: Duration = Duration::from_secs(2);
 /// The time that each round of the reporter spends on reading ids at most.
 const IDENTIFY_MAX: Duration = Duration::from_millis(200);
 
@@ -76,18 +76,23 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
     }
 
-    /// For the router: whether a slow write may be in the hands of this sidecar, which alone can tell a stall from a slow service.
+    /// For the router: the step of a slow write at this sidecar. `None`: it may just take long in the service.
     #[doc(hidden)]
     #[must_use]
-    pub fn sidecar_may_have_write(&self, node: &NodeId, repository: RepositoryId) -> bool {
-        self.inner.sidecars.may_have_write(node, repository)
+    pub fn step_at_sidecar(&self, node: &NodeId, repository: RepositoryId) -> Option<String> {
+        let sidecars = &self.inner.sidecars;
+        if !sidecars.may_have_write(node, repository) {
+            return Some(format!("wait for {}, which has not taken them in", node.storage));
+        }
+        // The router repeats the sidecar's stall, so that a change of primary does not interrupt the report.
+        sidecars.stalled_step(node, repository)
     }
 
     /// The stalls that any router or primary observes, the oldest first. Without the database it lacks those of other routers.
     #[doc(hidden)]
     pub async fn stalls(&self) -> Vec<Stall> {
         let mut of_sidecars = self.inner.sidecars.stalls();
-        let mut stalls = self.own_stalls();
+        let mut stalls = Vec::new();
         if self.database_error().is_none() {
             let read = async {
                 let mut stored = self.operation_store()?.router_stalls().await?;
@@ -97,6 +102,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             };
             _ = timeout(READ_MAX, read).await;
         }
+        stalls.extend(self.own_stalls());
         stalls.extend(of_sidecars.into_iter().map(|(_, stall)| stall));
         stalls.sort_by_key(|stall| std::cmp::Reverse(stall.age));
         stalls
