@@ -25,8 +25,9 @@ use tokio::{
 };
 
 const REBUILD_INTERVAL: Duration = Duration::from_secs(5);
+const REBUILD_INTERVAL_MAX: Duration = Duration::from_secs(20);
 const SIZE_INTERVAL: Duration = Duration::from_secs(60);
-/// Minimum pause after a read, as a multiple of its duration.
+/// The pause after a read, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 20;
 const LARGEST_MAX: usize = 10;
 
@@ -100,7 +101,7 @@ impl Trends {
                 self.vacated.send_modify(BTreeMap::clear);
             } else if let Ok(report) = supervisor.placement_report().await {
                 self.vacated.send_modify(|known| *known = vacated(known, &report));
-                pause = pause.max(began.elapsed() * PAUSE_FACTOR);
+                pause = (began.elapsed() * PAUSE_FACTOR).clamp(REBUILD_INTERVAL, REBUILD_INTERVAL_MAX);
             }
         }
     }

@@ -184,13 +184,16 @@ async fn replace<C: Clone + Send + Sync + 'static>(
     if is_unwritten(at, &target).await?
         && let Ok((ExportStart::Rejected(why), _)) = at.backup_unless(&target, None).await
     {
+        let mut text = format!("nothing was restored, because the service rejects this path: {why}");
         // The empty repository would fail every later backup.
         if is_missing && is_unwritten(at, &target).await? {
             let repository = at.repository(&target).await?.facts.repository;
             let fence = at.primary(&target).await?.fence();
             at.repository_delete(repository, fence.as_ref()).await?;
+        } else {
+            text += ". `quorate repo remove` removes its record";
         }
-        return Err(Refusal::conflict(format!("nothing was restored, because the service rejects this path: {why}")));
+        return Err(Refusal::conflict(text));
     }
     at.restore(&target, chunks).await.map_err(refusal)?.map_err(Refusal::unknown)
 }

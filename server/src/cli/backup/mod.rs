@@ -104,11 +104,11 @@ pub(crate) fn failed<E: Display>(file: &Path) -> impl Fn(E) -> Trouble {
     move |error| Trouble::new(Exit::Wrong, format!("{}: {error}", file.display()))
 }
 
-/// Repeats a transfer that has had no effect. Errors get the repository's path.
-pub(crate) async fn retried<T>(name: &Name, attempt: impl AsyncFn() -> Result<T, Trouble>) -> Result<T, Trouble> {
+/// Retries a request that has had no effect. Errors begin with the subject, such as a repository's path.
+pub(crate) async fn retried<T>(subject: &str, attempt: impl AsyncFn() -> Result<T, Trouble>) -> Result<T, Trouble> {
     let (mut left, mut backoff) = RETRIES;
     loop {
-        match attempt().await.map_err(|why| Trouble { text: format!("{}: {why}", name.path), ..why }) {
+        match attempt().await.map_err(|why| Trouble { text: format!("{subject}: {why}"), ..why }) {
             Err(why) if why.retryable && left > 0 => note(&format!("{why}; trying again")),
             ended => return ended,
         }

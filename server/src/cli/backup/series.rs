@@ -1,17 +1,20 @@
 //! A directory with one backup for each run of a recurring job.
 
-use super::{MANIFEST, Manifest, Selection, failed};
-use crate::cli::{Exit, Trouble};
+use super::{Journal, Line, MANIFEST, Manifest, Selection, failed};
+use crate::cli::{Exit, Trouble, print::note};
 use jiff::{Timestamp, civil::DateTime};
 use std::{
     fs::{self, DirBuilder, File},
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 /// Sorts by time, and has no colon, which some file systems forbid.
 const NAME: &str = "%Y-%m-%dT%H-%M-%S%.3fZ";
+/// How long the snapshots of a vanished repository stay. A removal looks like a record that the database has lost.
+const VANISHED_KEPT: Duration = Duration::from_secs(30 * 86_400);
 
 struct Member {
     directory: PathBuf,
@@ -66,7 +69,7 @@ impl Series {
         } else {
             others.into_iter().filter(|member| member.is_empty == own.snapshots.is_empty()).skip(keep - 1).collect()
         };
-        surplus.iter().try_for_each(|member| remove(&member.directory).map_err(failed(&member.directory)))
+        surplus.iter().try_for_each(|member| retire(&member.directory, &own))
     }
 }
 
@@ -74,6 +77,30 @@ impl Member {
     fn is_restorable(&self) -> bool {
         self.is_complete && !self.is_empty
     }
+}
+
+/// Deletes a backup, except for recent snapshots of repositories that the `newest` one lacks.
+fn retire(directory: &Path, newest: &Manifest) -> Result<(), Trouble> {
+    let Manifest { mut snapshots, is_complete, .. } = Manifest::read(directory)?;
+    let is_expired = |time: &str| {
+        humantime::parse_rfc3339(time).is_ok_and(|time| time.elapsed().is_ok_and(|age| age > VANISHED_KEPT))
+    };
+    snapshots.retain(|name, _| name.file(directory).exists());
+    let (needless, vanished): (Vec<_>, Vec<_>) = snapshots
+        .values()
+        .partition(|snapshot| newest.snapshots.contains_key(&snapshot.name) || is_expired(&snapshot.time));
+    let Some(example) = vanished.first() else { return remove(directory).map_err(failed(directory)) };
+
+    if is_complete {
+        // A wrong count marks the backup as incomplete.
+        Journal::open::<Line>(&directory.join(MANIFEST))?.0.add(&Line::End { snapshots: 0 })?;
+    }
+    note(&format!(
+        "{} keeps the repositories that this backup lacks, such as {}",
+        directory.display(),
+        example.name.path
+    ));
+    needless.iter().try_for_each(|snapshot| fs::remove_file(snapshot.name.file(directory))).map_err(failed(directory))
 }
 
 /// The manifest goes last, so that the next run finishes an interrupted removal.
@@ -99,6 +126,25 @@ mod tests {
     fn write(directory: &Path, lines: &[&str]) {
         fs::create_dir(directory).unwrap();
         fs::write(directory.join(MANIFEST), lines.join("\n")).unwrap();
+    }
+
+    #[test]
+    fn a_repository_that_the_cluster_has_lost_keeps_its_snapshot_for_a_month() {
+        let parent = tempfile::tempdir().unwrap();
+        let old = parent.path().join("2020-01-01T00-00-00.000Z");
+        let line = |path: &str, days: u64| {
+            let time = humantime::format_rfc3339(std::time::SystemTime::now() - Duration::from_secs(days * 86_400));
+            SNAPSHOT.replace(r#""a","time":"""#, &format!(r#""{path}","time":"{time}""#))
+        };
+        write(&old, &[BEGIN, &line("a", 1), &line("b", 29), &line("c", 31), r#"{"end":{"snapshots":3}}"#]);
+        let files = Vec::from_iter(Manifest::read(&old).unwrap().snapshots.keys().map(|name| name.file(&old)));
+        files.iter().for_each(|file| fs::write(file, "").unwrap());
+
+        let series = Series::open(parent.path(), &ALL).unwrap();
+        write(&series.next, COMPLETE);
+        series.prune(1).and_then(|()| series.prune(1)).unwrap();
+        assert_eq!(Vec::from_iter(files.iter().map(|file| file.exists())), [false, true, false]);
+        assert!(!Manifest::read(&old).unwrap().is_complete);
     }
 
     #[test]

@@ -75,8 +75,11 @@ impl Backup {
     async fn take(&self, client: &Client, directory: &Path, previous: &[PathBuf]) -> Result<Total, Trouble> {
         let previous =
             read_previous(previous).map_err(|why| Trouble::new(Exit::Usage, format!("--previous: {why}")))?;
-        let mut names = BTreeSet::from_iter(list(client, &self.selection).await?);
-        let setup = if self.selection.all { Some(Setup::fetch(client).await?) } else { None };
+        let survey = async || {
+            let names = BTreeSet::from_iter(list(client, &self.selection).await?);
+            Ok::<_, Trouble>((names, if self.selection.all { Some(Setup::fetch(client).await?) } else { None }))
+        };
+        let (mut names, setup) = retried("the backup has not begun", survey).await?;
         let (journal, manifest) = self.begin(directory, setup.as_ref())?;
 
         // What the manifest names already must have a file, even if the repository is gone.
@@ -106,7 +109,7 @@ impl Backup {
         journal: &Journal,
     ) -> Result<Vec<Snapshot>, Trouble> {
         let wanted = names.len();
-        let take = async |name| retried(&name, async || downloads.take(&name).await).await;
+        let take = async |name: Name| retried(&name.path, async || downloads.take(&name).await).await;
         let mut results = stream::iter(names).map(take).buffer_unordered(CONCURRENCY);
         let mut snapshots = Vec::new();
         while let Some(result) = results.next().await {

@@ -111,6 +111,7 @@ impl Restore {
             if self.dry_run {
                 return Total::of(&snapshots).print(printer, "Checked");
             }
+            self.check_other_path(client, &snapshots).await?;
             let file = self.progress_file()?;
             let cluster = Progress::Cluster(self.cluster(client, &snapshots).await?);
             let resumed = file.as_deref().filter(|_| self.resume).map(|file| resume(file, &cluster, &mut snapshots));
@@ -130,6 +131,18 @@ impl Restore {
         })
     }
 
+    /// The paths in a backup have existed before, but that of `--as` may be new.
+    async fn check_other_path(&self, client: &Client, snapshots: &[Snapshot]) -> Result<(), Trouble> {
+        let Some(path) = self.other_path.as_ref().and_then(|path| path.parse().ok()) else { return Ok(()) };
+        let Err(why) = quorate_router::check_new_path(&path) else { return Ok(()) };
+        let virtual_storage = snapshots.first().map(|snapshot| snapshot.name.virtual_storage.clone());
+        let wanted = query([("virtual_storage", virtual_storage), ("path", self.other_path.clone())]);
+        match retried("--as", async || client.get(&format!("explain?{wanted}")).await).await {
+            Err(missing) if missing.exit == Exit::Usage => Err(Trouble::new(Exit::Usage, format!("--as: {why}"))),
+            found => found.map(drop),
+        }
+    }
+
     /// Damaged settings do not keep the data from being restored.
     fn setup(&self, manifest: &Manifest) -> Result<Option<Setup>, Trouble> {
         let checksum = manifest.cluster.as_ref().filter(|_| self.selection.all);
@@ -143,7 +156,8 @@ impl Restore {
     /// What is restored beside the data.
     async fn differences(&self, client: &Client, setup: Option<Setup>) -> Result<Differences, Trouble> {
         let Some(setup) = setup else { return Ok(Differences::default()) };
-        let differences = setup.differences(&Setup::fetch(client).await?, self.reason.as_deref());
+        let current = retried("the settings", async || Setup::fetch(client).await).await?;
+        let differences = setup.differences(&current, self.reason.as_deref());
         if self.settings {
             return Ok(differences);
         }
@@ -241,7 +255,7 @@ impl Restore {
     ) -> Result<(), Trouble> {
         let (stop, mut left) = (Cell::new(None), snapshots.len() as u64);
         let restore = async |one: &Snapshot| {
-            retried(&one.name, async || self.upload(client, &one.name).await).await?;
+            retried(&one.name.path, async || self.upload(client, &one.name).await).await?;
             meter.add_repository();
             meter.add_bytes(one.bytes);
             journal
