@@ -227,7 +227,11 @@ proptest! {
         silent in nodes(4),
     ) {
         let model = Model::after(factor, &events);
-        prop_assert!(model.is_complete(&model.record()));
+        match model.with_all_nodes() {
+            Decision::Recover(record) => prop_assert!(model.is_complete(&record), "{record:?}"),
+            Decision::Leave(Obstacle::LongerLog(_)) if events.iter().any(|event| matches!(event, Event::PowerCut(..))) => {}
+            other => panic!("{other:?}"),
+        }
         if let Decision::Recover(record) = model.decide(&silent, &BTreeSet::new()) {
             prop_assert!(model.is_complete(&record) && !record.may_lack_writes, "{record:?}");
         }
@@ -238,8 +242,8 @@ proptest! {
 }
 
 #[test]
-fn uncertain_replicas_are_preferred_to_a_dropped_one_with_a_longer_log() {
-    let events = [Event::Write([1, 2].into()), Event::Write([1].into()), Event::PowerCut(0, 2), Event::PowerCut(1, 2)];
+fn uncertain_replicas_are_preferred_to_a_certain_one_that_was_dropped() {
+    let events = [Event::Write([1, 2].into()), Event::Write([1].into()), Event::PowerCut(0, 1), Event::PowerCut(1, 2)];
     let record = Model::after(3, &events).record();
     assert_eq!((record.in_sync, record.lagging), ([0, 1].map(name).into(), vec![name(2)]));
 }
@@ -251,6 +255,18 @@ fn a_replica_that_has_rejoined_is_in_sync_and_an_older_disk_is_not() {
     model.write(&[1, 2].into(), true);
     model.replicas.insert(1, older);
     assert_eq!(model.record().in_sync, [0, 2].map(name).into());
+}
+
+#[test]
+fn disk_snapshots_do_not_overwrite_a_replica_that_has_rejoined() {
+    let mut model = Model::after(3, &[Event::Write([1].into()), Event::CatchUp(2)]);
+    let snapshots = model.replicas.clone();
+    model.write(&[1, 2].into(), true);
+    for node in [0, 1] {
+        model.replicas.insert(node, snapshots[&node].clone());
+        model.account(node).integrity = Integrity::Uncertain;
+    }
+    assert_eq!(model.with_all_nodes(), Decision::Leave(Obstacle::LongerLog(vec![name(2)])));
 }
 
 #[test]

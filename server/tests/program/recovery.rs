@@ -230,5 +230,5 @@ fn a_service_moves_from_the_library_to_sidecars() {
     site.until_in_sync("s2");
     site.change("s2", "switchover tenant-0 --to=g1");
     site.assert_complete("s2", &tenants);
-    assert_eq!(site.ask("s2", "dataloss").0, 0);
+    until("no loss is reported", || site.ask("s2", "dataloss").0 == 0);
 }

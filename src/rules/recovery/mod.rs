@@ -77,6 +77,9 @@ pub enum Obstacle {
     /// These nodes were the last in sync.
     #[error("its latest writes were on {}, where the data is damaged, gone or an older copy", list(.0))]
     NoIntactReplica(Vec<Storage>),
+    /// Either the in-sync replicas have lost the ends of their logs, or they have older disks and these nodes had rejoined.
+    #[error("its in-sync replicas are uncertain, and the log on {} goes further", list(.0))]
+    LongerLog(Vec<Storage>),
     /// The service may have data from before its creation.
     #[error("no sidecar has a log of it")]
     NoLog,
@@ -146,6 +149,13 @@ fn recover(evidence: &Evidence<'_>, latest: &Claim, last_primary: &Storage) -> R
         let last = select(&replicas, |replica| replica.recorded == last_record);
         return Err(if last_record.is_some() { Obstacle::NoIntactReplica(last) } else { Obstacle::NoLog });
     };
+
+    // A snapshot of a running node's disk looks like a power cut.
+    let furthest = replicas.values().filter(|replica| is_witness(replica)).filter_map(|replica| replica.position).max();
+    let ahead = select(&replicas, |replica| replica.position > furthest);
+    if complete.is_empty() && !ahead.is_empty() {
+        return Err(Obstacle::LongerLog(ahead));
+    }
 
     let mut lagging = select(&replicas, |replica| replica.position.is_some() && !is_in_sync(replica));
     lagging.sort_by_key(|storage| Reverse(replicas.get(storage).and_then(|replica| replica.position)));

@@ -167,8 +167,8 @@ pub fn first_replicas(
     let epoch = holders.first().filter(|_| !latest.is_empty()).and_then(|(_, held)| held.epoch());
     let is_forgotten = epoch > removed_at && epoch.is_some_and(|epoch| epoch.era() < era);
 
-    // A recovery has left it without a record, because the longest log may not have the latest data.
-    let is_ambiguous = is_forgotten && holders.first().is_some_and(|(_, held)| held.predates_recovery);
+    // A recovery has left it without a record, because it was removed, perhaps with its data, or the longest log may not be the latest.
+    let is_ambiguous = holders.first().is_some_and(|(_, held)| held.predates_recovery);
 
     if new.is_named {
         if is_forgotten && !may_be_erased && !is_ambiguous {
@@ -282,6 +282,7 @@ mod tests {
             ("empty size empty", "1", true, Ok("1")),
             ("empty 3+left 4+left", "123", false, Err(UnknownData(storages("32")))),
             ("empty 3+left 4+left", "2", true, Ok("2")),
+            ("empty 4+removed+left", "12", false, Err(UnknownData(storages("2")))),
             ("size size size", "123", false, Ok("123")),
             ("erased erased 4+returned", "123", false, Ok("12")),
             ("erased erased 4+returned", "3", false, Ok("1")),

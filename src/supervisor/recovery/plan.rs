@@ -83,7 +83,10 @@ pub(super) fn plan(
         let name = &virtual_storage.name;
         let factor = virtual_storage.default_replication_factor as usize;
         let nodes = Nodes::of(survey, name);
-        let mut load = nodes.responding.keys().map(|storage| (Storage::clone(storage), 0)).collect();
+        // A configured node that was given up comes last. It fills up when it has a new disk.
+        let mut load: BTreeMap<Storage, u64> =
+            virtual_storage.nodes.iter().map(|node| (node.storage.clone(), u64::MAX)).collect();
+        load.extend(nodes.responding.keys().map(|storage| (Storage::clone(storage), 0)));
         for path in nodes.paths() {
             let row = recorded.get(&(name.clone(), path.to_owned()));
             if row.is_some_and(|row| !row.replicas.is_empty()) {
