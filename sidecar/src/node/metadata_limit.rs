@@ -29,8 +29,10 @@ const PROBES: usize = 3;
 const PSEUDO_HEADERS: usize = 320;
 /// Maximum number of connections for probes.
 const CONNECTIONS_MAX: usize = 8;
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an accepted size needs no probe. The service may restart with another limit.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Some libraries never respond to a call beyond their limit. A probe may take this much longer than ordinary calls.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// How long a size needs no probe. The service may restart with another limit.
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
@@ -49,15 +51,26 @@ pub(super) struct MetadataLimit {
     address: NodeAddress,
     connections: Semaphore,
     accepted: Mutex<Option<(Size, Instant)>>,
+    /// Spares repeated calls the probe, during which their repository waits.
+    refused: Mutex<Option<(Size, Instant)>>,
 }
 
 impl MetadataLimit {
     pub(super) fn of(address: NodeAddress) -> Self {
-        Self { address, connections: Semaphore::new(CONNECTIONS_MAX), accepted: Mutex::default() }
+        Self {
+            address,
+            connections: Semaphore::new(CONNECTIONS_MAX),
+            accepted: Mutex::default(),
+            refused: Mutex::default(),
+        }
     }
 
     fn accepted(&self) -> MutexGuard<'_, Option<(Size, Instant)>> {
         self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn refused(&self) -> MutexGuard<'_, Option<(Size, Instant)>> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The status for a call that must not be sent. Its code is not ambiguous, so it costs no digest.
@@ -67,6 +80,9 @@ impl MetadataLimit {
         if size.is_within(ALWAYS_ACCEPTED) || self.accepted().is_some_and(covers) {
             return Ok(None);
         }
+        if self.refused().is_some_and(|(known, since)| known.is_within(size) && since.elapsed() < REMEMBERED_FOR) {
+            return Ok(Some(too_large(size)));
+        }
 
         let probed = timeout(TIMEOUT, Box::pin(self.probe(headers, size))).await;
         if probed.map_err(|_| NotSent("the service does not respond to a probe".into()))?.map_err(NotSent)? {
@@ -74,23 +90,22 @@ impl MetadataLimit {
             *self.accepted() = Some((Size { bytes: size.bytes.min(RANDOM_UP_TO), ..size }, Instant::now()));
             return Ok(None);
         }
-        Ok(Some(Status::invalid_argument(format!(
-            "the service refuses metadata of {} keys and {} bytes, quorate's own included: stay within {} keys and {} bytes, \
-             or raise the limit of its gRPC library",
-            size.keys, size.bytes, ALWAYS_ACCEPTED.keys, ALWAYS_ACCEPTED.bytes
-        ))))
+        *self.refused() = Some((size, Instant::now()));
+        Ok(Some(too_large(size)))
     }
 
     /// Whether the service accepts such metadata. Fails if it accepts no call at all.
     async fn probe(&self, headers: &HeaderMap, size: Size) -> Result<bool, BoxError> {
         let _connection = self.connections.acquire().await?;
         let bytes = if size.bytes > ALWAYS_ACCEPTED.bytes { size.bytes.max(RANDOM_UP_TO) } else { size.bytes };
-        if self.check_health(headers, bytes).await.is_ok() {
+        if let Ok(Ok(())) = timeout(SILENCE_MAX, self.check_health(headers, bytes)).await {
             return Ok(true);
         }
+        let began = Instant::now();
         self.check_health(&HeaderMap::new(), 0).await?;
         // The service may have been starting, or overloaded.
-        Ok(self.check_health(headers, bytes).await.is_ok())
+        let limit = SILENCE_MAX + began.elapsed() * 4;
+        Ok(matches!(timeout(limit, self.check_health(headers, bytes)).await, Ok(Ok(()))))
     }
 
     /// Succeeds if the library lets the calls through, also to a service without health checks.
@@ -112,6 +127,14 @@ impl MetadataLimit {
         }
         Ok(())
     }
+}
+
+fn too_large(size: Size) -> Status {
+    Status::invalid_argument(format!(
+        "the service refuses metadata of {} keys and {} bytes, quorate's own included: stay within {} keys and {} bytes, \
+         or raise the limit of its gRPC library",
+        size.keys, size.bytes, ALWAYS_ACCEPTED.keys, ALWAYS_ACCEPTED.bytes
+    ))
 }
 
 /// The same values under keys that mean nothing to the service, padded to so many bytes.

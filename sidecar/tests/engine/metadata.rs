@@ -42,7 +42,13 @@ async fn metadata_reaches_the_service_only_within_the_limits_of_its_library() {
         counted.fetch_add(usize::from(request.uri().path() == "/t.List/Push"), Relaxed);
         // An error resets the stream.
         let is_accepted = request.headers().len() <= 128;
-        std::future::ready(is_accepted.then(|| Status::ok("").into_http::<Body>()).ok_or("too many keys"))
+        let is_ignored = request.headers().values().any(|value| value.len() > 25_000);
+        async move {
+            if is_ignored {
+                std::future::pending::<()>().await;
+            }
+            is_accepted.then(|| Status::ok("").into_http::<Body>()).ok_or("too many keys")
+        }
     });
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
@@ -51,9 +57,15 @@ async fn metadata_reaches_the_service_only_within_the_limits_of_its_library() {
         }
     });
 
-    for (keys, length, is_accepted) in
-        [(110, 1, true), (130, 1, false), (1, 20_000, true), (1, 40_000, false), (1, 300_000, false), (1, 1, true)]
-    {
+    for (keys, length, is_accepted) in [
+        (110, 1, true),
+        (130, 1, false),
+        (1, 20_000, true),
+        (1, 300_000, false),
+        (1, 40_000, false),
+        (1, 30_000, false),
+        (1, 1, true),
+    ] {
         let call = with_metadata("Push", keys, &"x".repeat(length).try_into().unwrap());
         let status = Status::from_header_map(service.clone().oneshot(call).await.unwrap().headers()).unwrap();
         assert_eq!(status.message().contains("the service refuses metadata"), !is_accepted, "{keys} of {length}");
