@@ -90,6 +90,10 @@ impl Built {
         let named: BTreeSet<(&str, &str)> =
             nodes.iter().map(|node| (node.virtual_storage.as_str(), node.storage.as_str())).collect();
         let is_shown = |of: &&NodeZone| named.contains(&(of.virtual_storage.as_str(), of.storage.as_str()));
+        let mut placement = self.data.placement.clone();
+        if let Some(placement) = &mut placement {
+            placement.nodes.retain(|load| named.contains(&(load.virtual_storage.as_str(), load.storage.as_str())));
+        }
         FullOverview {
             zones: zones.iter().filter(is_shown).cloned().collect(),
             overview: Overview {
@@ -107,10 +111,7 @@ impl Built {
             cluster: self.data.cluster.clone(),
             availability: self.data.availability.clone(),
             write_quorum: self.data.write_quorum.clone(),
-            placement: self.data.placement.clone().map(|mut placement| {
-                placement.nodes.truncate(BRIEF);
-                placement
-            }),
+            placement,
         }
     }
 

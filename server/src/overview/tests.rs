@@ -1,7 +1,7 @@
 use super::build;
 use crate::{
     facts::{Facts, NodeFacts, Timed},
-    model::{Level, Source, Verdict},
+    model::{Level, Membership, NodeLoad, Placement, Source, Verdict},
 };
 use quorate::{
     ClusterStatus,
@@ -150,4 +150,29 @@ fn a_removed_node_is_not_draining() {
     let drains: Vec<&str> =
         problems.iter().map(|problem| &*problem.text).filter(|text| text.contains("draining")).collect();
     assert_eq!(drains, ["g2 is draining."]);
+}
+
+#[test]
+fn a_brief_overview_has_the_load_of_each_node_that_it_shows() {
+    let mut many = facts(Vec::new());
+    many.nodes = (0..150).map(|number| node(&format!("g{number}"), health::Verdict::Healthy)).collect();
+    many.nodes.push(node("last", health::Verdict::Unhealthy));
+    let load = |of: &NodeFacts| NodeLoad {
+        virtual_storage: "default".to_owned(),
+        storage: of.node.storage.to_string(),
+        zone: None,
+        membership: Membership::Active,
+        replicas: 1,
+        primaries: 0,
+        bytes: None,
+        disk_percent: None,
+        deletions: 0,
+    };
+    let mut built = build(&many);
+    built.data.placement = Some(Placement { nodes: many.nodes.iter().map(load).collect(), ..Placement::default() });
+
+    let brief = built.brief();
+    let shown: BTreeSet<_> = brief.overview.nodes.into_iter().map(|node| node.storage).collect();
+    assert!(shown.contains("last"));
+    assert_eq!(brief.placement.unwrap().nodes.into_iter().map(|load| load.storage).collect::<BTreeSet<_>>(), shown);
 }
