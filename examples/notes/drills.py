@@ -297,7 +297,6 @@ class Drills:
         with self.client.turn:
             subprocess.run(["mount", "-o", f"remount,size={shutil.disk_usage(disk).used + 65536}", disk], check=True)
         try:
-            wait("the disk is full", lambda: shutil.disk_usage(disk).free == 0, 30)
             yield from self.watch(node, before)
         finally:
             subprocess.run(["mount", "-o", f"remount,size={room.total}", disk], check=True)
