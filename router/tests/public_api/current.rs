@@ -16,13 +16,13 @@ fn functions() {
     { fn call<'own>(a0: &'own quorate_router::Router) -> std::net::SocketAddr { <quorate_router::Router>::address(a0) } }
     { fn call<'own>(a0: &'own quorate_router::Router) -> quorate_router::RouterStatus { <quorate_router::Router>::status(a0) } }
     { async fn call(a0: quorate_router::Router) { <quorate_router::Router>::stop(a0).await } }
-    { fn call(a0: quorate_router::RouterOptions) -> Result<quorate_router::RouterPort, String> { <quorate_router::RouterOptions>::open(a0) } }
     { fn call<'own>(a0: &'own quorate_router::RouterOptions) -> Vec<(&'static str, String)> { <quorate_router::RouterOptions>::problems(a0) } }
+    { fn call(a0: quorate_router::RouterOptions) -> Result<quorate_router::RouterPort, String> { <quorate_router::RouterOptions>::open(a0) } }
     { fn call<'own>(a0: &'own quorate_router::RouterPort) -> Option<std::net::SocketAddr> { <quorate_router::RouterPort>::address(a0) } }
 }
 
 fn fields_and_variants() {
-    { fn take(it: &mut quorate_router::RouterOptions) { match it { quorate_router::RouterOptions { listen: f0, tls_certificate: f1, tls_key: f2, tls_client_ca: f3, plaintext: f4, path_key: f5, field: f6, create: f7, reads: f8, writes: f9, guess_reads: f10, repeatable: f11, copies: f12, hold: f13, stale_reads: f14, replace_failing_primary: f15, threads: f16, .. } => { let _: (&mut std::net::SocketAddr, &mut Option<std::path::PathBuf>, &mut Option<std::path::PathBuf>, &mut Option<std::path::PathBuf>, &mut bool, &mut String, &mut Option<quorate_router::FieldPath>, &mut bool, &mut Vec<String>, &mut Vec<String>, &mut bool, &mut Vec<String>, &mut Option<u32>, &mut std::time::Duration, &mut bool, &mut bool, &mut Option<usize>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11, f12, f13, f14, f15, f16); } } } }
+    { fn take(it: &mut quorate_router::RouterOptions) { match it { quorate_router::RouterOptions { listen: f0, tls_certificate: f1, tls_key: f2, tls_client_ca: f3, plaintext: f4, path_key: f5, field: f6, create: f7, create_unsafe_paths: f8, reads: f9, writes: f10, guess_reads: f11, repeatable: f12, copies: f13, hold: f14, stale_reads: f15, replace_failing_primary: f16, threads: f17, .. } => { let _: (&mut std::net::SocketAddr, &mut Option<std::path::PathBuf>, &mut Option<std::path::PathBuf>, &mut Option<std::path::PathBuf>, &mut bool, &mut String, &mut Option<quorate_router::FieldPath>, &mut bool, &mut bool, &mut Vec<String>, &mut Vec<String>, &mut bool, &mut Vec<String>, &mut Option<u32>, &mut std::time::Duration, &mut bool, &mut bool, &mut Option<usize>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11, f12, f13, f14, f15, f16, f17); } } } }
     { fn take(it: &mut quorate_router::RouterStatus) { match it { quorate_router::RouterStatus { waiting: f0, longest_ms: f1, repositories: f2, guessed_reads: f3, guessed_writes: f4, guesses_truncated: f5, .. } => { let _: (&mut usize, &mut u64, &mut Vec<String>, &mut Vec<String>, &mut Vec<String>, &mut bool) = (f0, f1, f2, f3, f4, f5); } } } }
 }
 

@@ -15,6 +15,7 @@ use quorate_server::direct::read as _;
 use quorate_server::direct::read_all as _;
 use quorate_server::model::Acknowledged as _;
 use quorate_server::model::Acknowledgement as _;
+use quorate_server::model::Activity as _;
 use quorate_server::model::Answer as _;
 use quorate_server::model::AssumedQuorum as _;
 use quorate_server::model::Availability as _;
@@ -22,6 +23,7 @@ use quorate_server::model::AvailabilityCounts as _;
 use quorate_server::model::Change as _;
 use quorate_server::model::ChangeKind as _;
 use quorate_server::model::ClusterChange as _;
+use quorate_server::model::CompletedBackup as _;
 use quorate_server::model::Completeness as _;
 use quorate_server::model::CopyAttempts as _;
 use quorate_server::model::Database as _;
@@ -41,6 +43,7 @@ use quorate_server::model::FullWhatIf as _;
 use quorate_server::model::HistoryKind as _;
 use quorate_server::model::Import as _;
 use quorate_server::model::ImportReport as _;
+use quorate_server::model::LastBackup as _;
 use quorate_server::model::Level as _;
 use quorate_server::model::Lookup as _;
 use quorate_server::model::ManualCopy as _;
@@ -60,6 +63,7 @@ use quorate_server::model::PlacementRequest as _;
 use quorate_server::model::Primary as _;
 use quorate_server::model::PrimaryChange as _;
 use quorate_server::model::Problem as _;
+use quorate_server::model::RebuildProgress as _;
 use quorate_server::model::RecordedCopy as _;
 use quorate_server::model::RefusedRepository as _;
 use quorate_server::model::Replica as _;
@@ -70,12 +74,14 @@ use quorate_server::model::Repository as _;
 use quorate_server::model::RepositoryAccess as _;
 use quorate_server::model::RepositoryList as _;
 use quorate_server::model::RepositoryPage as _;
+use quorate_server::model::RepositorySize as _;
 use quorate_server::model::RepositoryState as _;
 use quorate_server::model::Resync as _;
 use quorate_server::model::Source as _;
 use quorate_server::model::Status as _;
 use quorate_server::model::Supervisor as _;
 use quorate_server::model::SupervisorState as _;
+use quorate_server::model::TrafficSample as _;
 use quorate_server::model::UpToDateReplica as _;
 use quorate_server::model::VERSION as _;
 use quorate_server::model::Verdict as _;
@@ -101,12 +107,12 @@ use quorate_server::words::size as _;
 use quorate_server::words::vote_reason as _;
 
 fn functions() {
+    { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate_server::Api<C>, a1: &str) -> actix_web::Scope { <quorate_server::Api<C>>::scope(a0, a1) } }
+    { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate_server::Api<C>) -> actix_web::Scope { <quorate_server::Api<C>>::probes(a0) } }
     { fn call<C: Clone + Send + Sync + 'static>(a0: quorate::Supervisor<C>) -> std::io::Result<quorate_server::Api<C>> { <quorate_server::Api<C>>::new(a0) } }
     { fn call<C: Clone + Send + Sync + 'static>(a0: quorate_server::Api<C>, a1: quorate_server::Access) -> quorate_server::Api<C> { <quorate_server::Api<C>>::with_access(a0, a1) } }
     { fn call<C: Clone + Send + Sync + 'static>(a0: quorate_server::Api<C>, a1: std::sync::Arc<quorate::telemetry::prometheus::Registry>) -> quorate_server::Api<C> { <quorate_server::Api<C>>::with_metrics(a0, a1) } }
     { fn call<C: Clone + Send + Sync + 'static>(a0: quorate_server::Api<C>, a1: &quorate_router::Router) -> quorate_server::Api<C> { <quorate_server::Api<C>>::with_router(a0, a1) } }
-    { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate_server::Api<C>, a1: &str) -> actix_web::Scope { <quorate_server::Api<C>>::scope(a0, a1) } }
-    { fn call<'own, C: Clone + Send + Sync + 'static>(a0: &'own quorate_server::Api<C>) -> actix_web::Scope { <quorate_server::Api<C>>::probes(a0) } }
     let _ = <quorate_server::Role>::ALL;
     { fn call(a0: quorate_server::Role) -> &'static str { <quorate_server::Role>::as_str(a0) } }
     { fn call() -> quorate_server::Access { quorate_server::access::read_only() } }
@@ -145,6 +151,7 @@ fn fields_and_variants() {
     let _: &str = quorate_server::access::TOKEN_HEADER;
     { fn take(it: &mut quorate_server::model::Acknowledged) { match it { quorate_server::model::Acknowledged { generation: f0 } => { let _: (&mut i64,) = (f0,); } } } }
     { fn take(it: &mut quorate_server::model::Acknowledgement) { match it { quorate_server::model::Acknowledgement { primary: f0, acknowledged: f1 } => { let _: (&mut quorate_server::model::Primary, &mut Vec<String>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate_server::model::Activity) { match it { quorate_server::model::Activity { interval_ms: f0, traffic: f1, rebuilds: f2, largest: f3, .. } => { let _: (&mut u64, &mut Option<Vec<quorate_server::model::TrafficSample>>, &mut Vec<quorate_server::model::RebuildProgress>, &mut Vec<quorate_server::model::RepositorySize>) = (f0, f1, f2, f3); } } } }
     { fn take<T>(it: &mut quorate_server::model::Answer<T>) { match it { quorate_server::model::Answer { v: f0, from: f1, source: f2, age_ms: f3, data: f4 } => { let _: (&mut u32, &mut String, &mut quorate_server::model::Source, &mut u64, &mut T) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::model::AssumedQuorum) { match it { quorate_server::model::AssumedQuorum { quorums: f0, routers: f1, .. } => { let _: (&mut Vec<String>, &mut Vec<String>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::Availability) { match it { quorate_server::model::Availability { access: f0, under_replicated: f1, copies: f2, needed: f3, wanted: f4, learners: f5, unassigned: f6, removed: f7, .. } => { let _: (&mut quorate_server::model::RepositoryAccess, &mut bool, &mut u32, &mut u32, &mut u32, &mut Vec<String>, &mut Vec<String>, &mut Vec<String>) = (f0, f1, f2, f3, f4, f5, f6, f7); } } } }
@@ -152,6 +159,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::Change) { match it { quorate_server::model::Change { age_ms: f0, took_ms: f1, virtual_storage: f2, repositories: f3, path: f4, from: f5, to: f6, targets: f7, why: f8, supervisors: f9, epoch: f10, operation: f11 } => { let _: (&mut u64, &mut u64, &mut String, &mut u64, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Vec<String>, &mut Option<String>, &mut Vec<String>, &mut String, &mut Option<quorate_server::operations::OperationRecord>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11); } } } }
     { fn take(it: &mut quorate_server::model::ChangeKind) { match it { quorate_server::model::ChangeKind::Node {  } => { let _: () = (); } quorate_server::model::ChangeKind::Primary {  } => { let _: () = (); } quorate_server::model::ChangeKind::Pause {  } => { let _: () = (); } quorate_server::model::ChangeKind::Missed {  } => { let _: () = (); } _ => {} } } }
     { fn take(it: &mut quorate_server::model::ClusterChange) { match it { quorate_server::model::ClusterChange { what: f0, virtual_storage: f1, storage: f2, verdict: f3, repository: f4, path: f5, epoch: f6, previous: f7, at: f8, until: f9, actor: f10, reason: f11, .. } => { let _: (&mut quorate_server::model::ChangeKind, &mut Option<String>, &mut Option<String>, &mut Option<quorate_server::model::Verdict>, &mut Option<i64>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9, f10, f11); } } } }
+    { fn take(it: &mut quorate_server::model::CompletedBackup) { match it { quorate_server::model::CompletedBackup { virtual_storage: f0, age_ms: f1, reason: f2, dry_run: f3, .. } => { let _: (&mut String, &mut u64, &mut Option<String>, &mut bool) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::Completeness) { match it { quorate_server::model::Completeness { compared: f0, unknown: f1, restored: f2, lost: f3, .. } => { let _: (&mut Vec<String>, &mut Vec<String>, &mut u64, &mut Vec<i64>) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::CopyAttempts) { match it { quorate_server::model::CopyAttempts { count: f0, age_ms: f1, error: f2, .. } => { let _: (&mut u32, &mut u64, &mut Option<String>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::Database) { match it { quorate_server::model::Database { answers: f0, latency_ms: f1, error: f2, stale: f3 } => { let _: (&mut bool, &mut Option<u64>, &mut Option<String>, &mut bool) = (f0, f1, f2, f3); } } } }
@@ -171,6 +179,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::HistoryKind) { match it { quorate_server::model::HistoryKind::Failover {  } => { let _: () = (); } quorate_server::model::HistoryKind::Operation {  } => { let _: () = (); } quorate_server::model::HistoryKind::Repository {  } => { let _: () = (); } quorate_server::model::HistoryKind::Node {  } => { let _: () = (); } _ => {} } } }
     { fn take(it: &mut quorate_server::model::Import) { match it { quorate_server::model::Import { virtual_storage: f0, repositories: f1, reason: f2 } => { let _: (&mut Option<String>, &mut Vec<quorate_server::model::NewRepository>, &mut Option<String>) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::ImportReport) { match it { quorate_server::model::ImportReport { created: f0, known: f1, refused: f2, .. } => { let _: (&mut u64, &mut u64, &mut Vec<quorate_server::model::RefusedRepository>) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate_server::model::LastBackup) { match it { quorate_server::model::LastBackup { virtual_storage: f0, age_ms: f1, .. } => { let _: (&mut String, &mut Option<u64>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::Level) { match it { quorate_server::model::Level::Ok {  } => { let _: () = (); } quorate_server::model::Level::Warning {  } => { let _: () = (); } quorate_server::model::Level::Critical {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::model::Lookup) { match it { quorate_server::model::Lookup { id: f0, virtual_storage: f1, path: f2, latest: f3 } => { let _: (&mut Option<i64>, &mut Option<String>, &mut Option<String>, &mut bool) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::ManualCopy) { match it { quorate_server::model::ManualCopy { repository: f0, node: f1, generation: f2, epoch: f3, reason: f4 } => { let _: (&mut quorate_server::model::Lookup, &mut String, &mut i64, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3, f4); } } } }
@@ -190,6 +199,7 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::Primary) { match it { quorate_server::model::Primary { cluster: f0, virtual_storage: f1, path: f2, repository: f3, storage: f4, address: f5, epoch: f6 } => { let _: (&mut String, &mut String, &mut String, &mut Option<i64>, &mut String, &mut Option<String>, &mut Option<String>) = (f0, f1, f2, f3, f4, f5, f6); } } } }
     { fn take(it: &mut quorate_server::model::PrimaryChange) { match it { quorate_server::model::PrimaryChange { age_ms: f0, from: f1, to: f2, why: f3, supervisor: f4, epoch: f5 } => { let _: (&mut u64, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut Option<String>, &mut String) = (f0, f1, f2, f3, f4, f5); } } } }
     { fn take(it: &mut quorate_server::model::Problem) { match it { quorate_server::model::Problem { level: f0, text: f1, command: f2 } => { let _: (&mut quorate_server::model::Level, &mut String, &mut Option<String>) = (f0, f1, f2); } } } }
+    { fn take(it: &mut quorate_server::model::RebuildProgress) { match it { quorate_server::model::RebuildProgress { virtual_storage: f0, storage: f1, leaving: f2, total: f3, left: f4, unchanged_ms: f5, .. } => { let _: (&mut String, &mut String, &mut bool, &mut u64, &mut u64, &mut u64) = (f0, f1, f2, f3, f4, f5); } } } }
     { fn take(it: &mut quorate_server::model::RecordedCopy) { match it { quorate_server::model::RecordedCopy { generation: f0, behind: f1, .. } => { let _: (&mut i64, &mut i64) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::RefusedRepository) { match it { quorate_server::model::RefusedRepository { index: f0, error: f1, .. } => { let _: (&mut usize, &mut String) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::Replica) { match it { quorate_server::model::Replica { storage: f0, verdict: f1, behind: f2, refusal: f3 } => { let _: (&mut String, &mut quorate_server::model::Verdict, &mut Option<i64>, &mut Option<String>) = (f0, f1, f2, f3); } } } }
@@ -200,12 +210,14 @@ fn fields_and_variants() {
     { fn take(it: &mut quorate_server::model::RepositoryAccess) { match it { quorate_server::model::RepositoryAccess::Unavailable {  } => { let _: () = (); } quorate_server::model::RepositoryAccess::ReadableOnly {  } => { let _: () = (); } quorate_server::model::RepositoryAccess::Writable {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::model::RepositoryList) { match it { quorate_server::model::RepositoryList { repositories: f0, next: f1, .. } => { let _: (&mut Vec<quorate_server::model::Repository>, &mut Option<String>) = (f0, f1); } } } }
     { fn take(it: &mut quorate_server::model::RepositoryPage) { match it { quorate_server::model::RepositoryPage { repositories: f0, next: f1 } => { let _: (&mut Vec<quorate_server::model::Repository>, &mut Option<i64>) = (f0, f1); } } } }
+    { fn take(it: &mut quorate_server::model::RepositorySize) { match it { quorate_server::model::RepositorySize { virtual_storage: f0, path: f1, bytes: f2, .. } => { let _: (&mut String, &mut String, &mut u64) = (f0, f1, f2); } } } }
     { fn take(it: &mut quorate_server::model::RepositoryState) { match it { quorate_server::model::RepositoryState::Unavailable {  } => { let _: () = (); } quorate_server::model::RepositoryState::AtRisk {  } => { let _: () = (); } quorate_server::model::RepositoryState::Ok {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::model::Resync) { match it { quorate_server::model::Resync { repository: f0, node: f1, reason: f2, expect: f3, dry_run: f4 } => { let _: (&mut quorate_server::model::Lookup, &mut String, &mut Option<String>, &mut Option<String>, &mut bool) = (f0, f1, f2, f3, f4); } } } }
     { fn take(it: &mut quorate_server::model::Source) { match it { quorate_server::model::Source::Memory {  } => { let _: () = (); } quorate_server::model::Source::Database {  } => { let _: () = (); } quorate_server::model::Source::Failsafe {  } => { let _: () = (); } } } }
     { fn take(it: &mut quorate_server::model::Status) { match it { quorate_server::model::Status { level: f0, headline: f1, problems: f2, nodes_healthy: f3, nodes: f4, supervisors_voting: f5, supervisors: f6, database_ms: f7, failover: f8, repositories: f9 } => { let _: (&mut quorate_server::model::Level, &mut String, &mut Vec<quorate_server::model::Problem>, &mut usize, &mut usize, &mut usize, &mut usize, &mut Option<u64>, &mut bool, &mut Option<quorate_server::model::Repositories>) = (f0, f1, f2, f3, f4, f5, f6, f7, f8, f9); } } } }
     { fn take(it: &mut quorate_server::model::Supervisor) { match it { quorate_server::model::Supervisor { name: f0, state: f1, reason: f2, version: f3, heartbeat_ms: f4, missing_nodes: f5 } => { let _: (&mut String, &mut quorate_server::model::SupervisorState, &mut Option<String>, &mut String, &mut u64, &mut Vec<String>) = (f0, f1, f2, f3, f4, f5); } } } }
     { fn take(it: &mut quorate_server::model::SupervisorState) { match it { quorate_server::model::SupervisorState::Silent {  } => { let _: () = (); } quorate_server::model::SupervisorState::Recused {  } => { let _: () = (); } quorate_server::model::SupervisorState::Voting {  } => { let _: () = (); } } } }
+    { fn take(it: &mut quorate_server::model::TrafficSample) { match it { quorate_server::model::TrafficSample { age_ms: f0, calls: f1, errors: f2, p99_us: f3, .. } => { let _: (&mut u64, &mut u64, &mut u64, &mut Option<u64>) = (f0, f1, f2, f3); } } } }
     { fn take(it: &mut quorate_server::model::UpToDateReplica) { match it { quorate_server::model::UpToDateReplica { storage: f0, address: f1, primary: f2, .. } => { let _: (&mut String, &mut String, &mut quorate_server::model::Primary) = (f0, f1, f2); } } } }
     let _: u32 = quorate_server::model::VERSION;
     { fn take(it: &mut quorate_server::model::Verdict) { match it { quorate_server::model::Verdict::Unhealthy {  } => { let _: () = (); } quorate_server::model::Verdict::Undecided {  } => { let _: () = (); } quorate_server::model::Verdict::Healthy {  } => { let _: () = (); } } } }
@@ -226,12 +238,14 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + std::fmt::Display + std::str::FromStr>() {} is::<quorate_server::Role>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Acknowledged>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Acknowledgement>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Activity>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::AssumedQuorum>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Availability>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::AvailabilityCounts>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Change>(); }
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ChangeKind>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ClusterChange>(); }
+    { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::CompletedBackup>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Completeness>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::CopyAttempts>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Database>(); }
@@ -250,6 +264,7 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::HistoryKind>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Import>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ImportReport>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::LastBackup>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Level>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Lookup>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::ManualCopy>(); }
@@ -269,6 +284,7 @@ fn implemented_traits() {
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'any> std::convert::From<&'any quorate::rules::election::Primary> + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Primary>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::PrimaryChange>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Problem>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RebuildProgress>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RecordedCopy>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RefusedRepository>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Replica>(); }
@@ -279,12 +295,14 @@ fn implemented_traits() {
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::convert::From<quorate::rules::quorum::Access> + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryAccess>(); }
     { fn is<T: Clone + Default + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryList>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryPage>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositorySize>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::RepositoryState>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Resync>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Source>(); }
     { fn is<T: Clone + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Status>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Supervisor>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::SupervisorState>(); }
+    { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::TrafficSample>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::UpToDateReplica>(); }
     { fn is<T: Clone + Copy + Eq + Ord + PartialEq + PartialOrd + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Verdict>(); }
     { fn is<T: Clone + Eq + PartialEq + Send + Sync + for<'de, 'any> serde::de::Deserialize<'de> + serde::ser::Serialize + std::fmt::Debug + utoipa::ToSchema>() {} is::<quorate_server::model::Verification>(); }

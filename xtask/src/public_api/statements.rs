@@ -204,8 +204,9 @@ fn implementations(names: &Names<'_>, path: &str, id: &Value, of: &Value, into: 
         }
         let lifetimes = list_of(&inner["generics"]["params"]).map(|one| text(&one["name"]));
         let lifetimes: Vec<_> = lifetimes.filter(|name| !name.starts_with("'_")).chain(["'any"]).collect();
-        let name =
-            names.path(of, Scope { own: path, elided: "'any" }).filter(|name| !UNUSED_TRAITS.contains(&name.as_str()));
+        // The stores need diesel's traits on public types, and no release promises them.
+        let is_promised = |name: &String| !UNUSED_TRAITS.contains(&name.as_str()) && !name.starts_with("diesel::");
+        let name = names.path(of, Scope { own: path, elided: "'any" }).filter(is_promised);
         let ranked = |name: String| format!("for<{}> {name}", lifetimes.join(", "));
         all.extend(name.map(|name| if name.contains('\'') { ranked(name) } else { name }));
     }
