@@ -123,8 +123,9 @@ async fn nothing_is_missing(profile: Profile) {
         assert_eq!(recording.value(&m::BULK_FAILOVER_NODES, &["v"]), Some(0.0), "no bulk failover is pending");
     }
     let mut all: BTreeSet<&str> = m::ALL.iter().map(|metric| metric.name).collect();
-    // The daemon records it.
+    // The daemon records them.
     all.remove(m::CERTIFICATE_EXPIRY.name);
+    all.remove(m::LAST_BACKUP.name);
     // They need a router or sidecars, whose tests check them.
     all.retain(|name| !name.starts_with("quorate_routed_") && !name.starts_with("quorate_sidecar_"));
     if profile == Profile::Praefect {
