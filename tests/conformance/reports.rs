@@ -33,7 +33,7 @@ fn the_stalls_of_a_router_are_replaced_and_outlast_the_renewal_of_its_demand() {
 fn each_forgotten_write_is_recorded_so_that_no_later_comparison_calls_it_lost() {
     on_each_store(async |store| {
         let storages = ["g1", "g2", "g3"].map(|name| name.parse().unwrap());
-        let new = NewRepository::new("v".parse().unwrap(), "a".parse().unwrap(), storages.to_vec());
+        let new = NewRepository::new("v".parse().unwrap(), "b".parse().unwrap(), storages.to_vec());
         let Outcome::Done(created) = store.repository_create(&new).await.unwrap() else { panic!("not created") };
         let mut forgotten = Forgotten::default();
         forgotten.writes = storages.into_iter().zip([2, 3, 4].map(Generation)).collect();
