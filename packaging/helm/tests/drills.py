@@ -172,6 +172,16 @@ def bad_values():
     say("bad values are rejected by name")
 
 
+def script_fits_former_pods():
+    """Kubernetes updates the ConfigMap in running pods, which keep their binary and their arguments."""
+    script = render()["ConfigMap", "notes-config"]["data"]["node.sh"]
+    released = (SOURCE / "server/tests/released/da580a7b/commands.json").read_text()
+    unknown = [flag for flag in re.findall(r"--[a-z-]+", script) if f'"{flag}"' not in released]
+    assert not unknown, unknown
+    assert {"start", "service", "ready", "stop"} <= set(re.findall(r"^(\w+)\)$", script, re.MULTILINE))
+    say("the nodes' script fits pods of the former release")
+
+
 def install(cluster):
     objects = render()
     cluster.supervisors = [Pod(cluster, objects, "notes-supervisor", i) for i in range(3)]
@@ -319,6 +329,7 @@ def main():
     for stop in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop, signal.default_int_handler)
     bad_values()
+    script_fits_former_pods()
     with tempfile.TemporaryDirectory(prefix="chart-") as root:
         cluster = Cluster(sys.argv[1], Path(root))
         try:

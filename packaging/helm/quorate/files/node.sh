@@ -1,12 +1,13 @@
 #!/bin/sh
 # The entrypoint, readiness probe and preStop hook of a node: node.sh start FLAGS… | ready DRAIN | stop DRAIN WAIT
 # DRAIN and WAIT are seconds.
+# During an upgrade, pods of the former release get this text too. So it keeps their steps, and uses no flag that their binary lacks.
 set -eu
 tls=/etc/quorate/tls
 run=/run/quorate
 
 quorate() {
-    /opt/quorate/quorate --ca $tls/ca.crt --certificate $tls/tls.crt --key $tls/tls.key --timeout 10 "$@"
+    SSL_CERT_FILE=$tls/ca.crt /opt/quorate/quorate --certificate $tls/tls.crt --key $tls/tls.key --timeout 10 "$@"
 }
 contains() {
     case $1 in *"$2"*) ;; *) return 1 ;; esac
@@ -28,8 +29,16 @@ start)
     # The directory outlives a crashed container.
     rm -f $run/caught-up $run/service.sock
     date +%s >$run/started
-    exec /opt/quorate/quorate sidecar --ca $tls/ca.crt --certificate $tls/tls.crt --key $tls/tls.key \
+    export IMAGE_SSL_CERT_FILE="${SSL_CERT_FILE-}" SSL_CERT_FILE=$tls/ca.crt
+    exec /opt/quorate/quorate sidecar --certificate $tls/tls.crt --key $tls/tls.key \
         --tls-certificate $tls/tls.crt --tls-key $tls/tls.key --tls-ca $tls/ca.crt "$@"
+    ;;
+service)
+    # The sidecar starts the service through this step, so that the service keeps the CAs of its image.
+    shift
+    SSL_CERT_FILE=$IMAGE_SSL_CERT_FILE
+    [ -n "$SSL_CERT_FILE" ] || unset SSL_CERT_FILE
+    exec "$@"
     ;;
 ready)
     quorate node "$POD_NAME" >/dev/null || fail "is not known to be healthy"

@@ -44,7 +44,7 @@ spec:
             - {{ print "--service=" $nodes.address | quote }}
             - --join
             - --advertise=tls://$(POD_NAME).{{ $domain }}:2305
-            {{- range concat ($nodes.sidecarArgs | default list) (list "--") $nodes.command }}
+            {{- range concat ($nodes.sidecarArgs | default list) (list "--" "sh" $script "service") $nodes.command }}
             - {{ toJson . }}
             {{- end }}
           env:
