@@ -11,7 +11,7 @@ pub(crate) use download::{Downloads, read_previous};
 pub(crate) use journal::Journal;
 pub(crate) use manifest::{FORMAT, Line, Manifest, Name, Selection, Snapshot};
 pub(crate) use meter::Meter;
-pub(crate) use series::Series;
+pub(crate) use series::{Pin, Series};
 pub(crate) use setup::{Differences, Setup};
 
 use super::{
@@ -35,6 +35,8 @@ use std::{
 };
 
 pub(crate) const MANIFEST: &str = "manifest.jsonl";
+/// Where an unfinished restore has its progress by default.
+pub(crate) const PROGRESS: &str = "restore.jsonl";
 /// The number of repositories that are transferred at a time.
 pub(crate) const CONCURRENCY: usize = 4;
 /// The size of the pieces in which files are read.

@@ -1,10 +1,10 @@
 //! A directory with one backup for each run of a recurring job.
 
-use super::{Journal, Line, MANIFEST, Manifest, Selection, failed};
+use super::{Journal, Line, MANIFEST, Manifest, PROGRESS, Selection, failed, open};
 use crate::cli::{Exit, Trouble, print::note};
 use jiff::{Timestamp, civil::DateTime};
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, DirBuilder, File, TryLockError},
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
@@ -79,8 +79,38 @@ impl Member {
     }
 }
 
+/// Keeps a backup from being pruned while it is restored.
+pub(crate) struct Pin(File);
+
+impl Pin {
+    /// `None` if the backup is still being written, or its file system has no locks.
+    pub(crate) fn new(directory: &Path) -> Option<Pin> {
+        open(&directory.join(MANIFEST)).ok().filter(|manifest| manifest.try_lock_shared().is_ok()).map(Pin)
+    }
+}
+
+impl Drop for Pin {
+    fn drop(&mut self) {
+        _ = self.0.unlock();
+    }
+}
+
+/// Whether a restore runs, or waits to be resumed.
+fn is_being_restored(directory: &Path) -> bool {
+    // On NFS an exclusive lock needs a file that is open for writing.
+    let manifest = File::options().append(true).open(directory.join(MANIFEST)).map(Pin);
+    directory.join(PROGRESS).exists()
+        || manifest.is_ok_and(|probe| matches!(probe.0.try_lock(), Err(TryLockError::WouldBlock)))
+}
+
 /// Deletes a backup, except for recent snapshots of repositories that the `newest` one lacks.
 fn retire(directory: &Path, newest: &Manifest) -> Result<(), Trouble> {
+    // The newest backup has the data that the restore is about to replace.
+    if is_being_restored(directory) {
+        note(&format!("{} stays, because a restore from it is unfinished", directory.display()));
+        return Ok(());
+    }
+
     let Manifest { mut snapshots, is_complete, .. } = Manifest::read(directory)?;
     let is_expired = |time: &str| {
         humantime::parse_rfc3339(time).is_ok_and(|time| time.elapsed().is_ok_and(|age| age > VANISHED_KEPT))
@@ -145,6 +175,24 @@ mod tests {
         series.prune(1).and_then(|()| series.prune(1)).unwrap();
         assert_eq!(Vec::from_iter(files.iter().map(|file| file.exists())), [false, true, false]);
         assert!(!Manifest::read(&old).unwrap().is_complete);
+    }
+
+    #[test]
+    fn a_backup_stays_until_its_restore_has_finished() {
+        let parent = tempfile::tempdir().unwrap();
+        let old = parent.path().join("2020-01-01T00-00-00.000Z");
+        write(&old, COMPLETE);
+        let series = Series::open(parent.path(), &ALL).unwrap();
+        write(&series.next, COMPLETE);
+        let stays = || series.prune(1).map(|()| old.exists()).unwrap();
+
+        let running = Pin::new(&old);
+        assert!(stays());
+        fs::write(old.join(PROGRESS), "").unwrap();
+        drop(running);
+        assert!(stays());
+        fs::remove_file(old.join(PROGRESS)).unwrap();
+        assert!(!stays());
     }
 
     #[test]

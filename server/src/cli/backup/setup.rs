@@ -101,6 +101,12 @@ impl Setup {
         }
     }
 
+    /// Without the nodes of other virtual storages.
+    pub(crate) fn of(mut self, virtual_storage: Option<&str>) -> Setup {
+        self.nodes.retain(|node| virtual_storage.is_none_or(|name| name == node.virtual_storage));
+        self
+    }
+
     pub(crate) fn differences(&self, current: &Setup, reason: Option<&str>) -> Differences {
         let mut found = Differences::default();
         let present: BTreeMap<_, _> =
@@ -179,12 +185,20 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    fn setup(settings: Value, storage: &str, zone: &str) -> Setup {
+        let node = json!({"virtual_storage": "v", "storage": storage, "zone": zone, "priority": 100});
+        serde_json::from_value(json!({"settings": settings, "nodes": [node]})).unwrap()
+    }
+
+    #[test]
+    fn the_restore_of_one_virtual_storage_leaves_the_zones_of_others() {
+        let current = setup(json!({}), "g1", "b");
+        let changes = |selected| setup(json!({}), "g1", "a").of(selected).differences(&current, None).changes.len();
+        assert_eq!([None, Some("v"), Some("other")].map(changes), [1, 1, 0]);
+    }
+
     #[test]
     fn what_another_cluster_cannot_take_is_named_and_the_rest_restored() {
-        let setup = |settings, storage, zone| {
-            let node = json!({"virtual_storage": "v", "storage": storage, "zone": zone, "priority": 100});
-            serde_json::from_value::<Setup>(json!({"settings": settings, "nodes": [node]})).unwrap()
-        };
         let saved = setup(json!({"profile": "wan", "preferred_zone": "a", "later": 1, "rebuild": false}), "g1", "a");
         let current = setup(json!({"profile": "lan", "preferred_zone": null, "rebuild": true}), "h1", "b");
         let found = saved.differences(&current, None);

@@ -3,8 +3,8 @@
 use crate::cli::{
     Cli, Exit, Trouble,
     backup::{
-        CHUNK, CONCURRENCY, Differences, Journal, Manifest, Meter, Name, Selection, Setup, Snapshot, Total, failed,
-        intact, retried,
+        CHUNK, CONCURRENCY, Differences, Journal, Manifest, Meter, Name, PROGRESS, Pin, Selection, Setup, Snapshot,
+        Total, failed, intact, retried,
     },
     change::confirm,
     client::{Body, Client, query},
@@ -103,6 +103,7 @@ fn resume(file: &Path, cluster: &Progress, snapshots: &mut Vec<Snapshot>) -> Res
 
 impl Restore {
     pub(crate) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
+        let _pin = Pin::new(&self.from);
         let manifest = Manifest::read(&self.from)?;
         let setup = self.setup(&manifest)?;
         let selected = self.selected(manifest)?;
@@ -157,7 +158,8 @@ impl Restore {
     async fn differences(&self, client: &Client, setup: Option<Setup>) -> Result<Differences, Trouble> {
         let Some(setup) = setup else { return Ok(Differences::default()) };
         let current = retried("the settings", async || Setup::fetch(client).await).await?;
-        let differences = setup.differences(&current, self.reason.as_deref());
+        let differences =
+            setup.of(self.selection.virtual_storage.as_deref()).differences(&current, self.reason.as_deref());
         if self.settings {
             return Ok(differences);
         }
@@ -199,7 +201,7 @@ impl Restore {
 
     /// A repository that is restored twice loses the writes in between, so the operator says whether to continue.
     fn progress_file(&self) -> Result<Option<PathBuf>, Trouble> {
-        let file = self.progress.clone().unwrap_or_else(|| self.from.join("restore.jsonl"));
+        let file = self.progress.clone().unwrap_or_else(|| self.from.join(PROGRESS));
         match (self.selection.all, self.resume, file.exists()) {
             (false, ..) => Ok(None),
             (_, true, false) => Err(refused(format!("no restore is unfinished: there is no {}", file.display()))),
