@@ -116,7 +116,9 @@ pub use crate::{
 pub use crate::supervisor::check_start;
 #[cfg(feature = "grpc")]
 #[doc(hidden)]
-pub use crate::supervisor::recovery::{Recovery, RecoveryError, RecoveryNote, RecoveryOptions, RecoveryReport};
+pub use crate::supervisor::recovery::{
+    Recovery, RecoveryError, RecoveryNote, RecoveryOptions, RecoveryReport, UnrecoveredSearch,
+};
 
 #[allow(deprecated, reason = "programs of the first release use it")]
 #[doc(hidden)]

@@ -94,6 +94,8 @@ pub struct Facts {
     pub sidecars: Reports,
     /// The rest of those reports.
     pub sidecar_details: BTreeMap<NodeId, Details>,
+    /// Some of the paths that a recovery has left without a record.
+    pub unrecovered: Vec<String>,
     /// What moves; `None` until it has been read, and where replicas do not move.
     pub placement: Option<Arc<PlacementReport>>,
     /// Time since that was read.

@@ -73,13 +73,15 @@ async fn check(client: &Client, printer: &Printer, arguments: &Check) -> Result<
             return Err(trouble);
         }
     };
-    checks.extend(of_cluster(&state.data).into_iter().chain(state.data.placement.as_ref().map(placement)));
+    let records = database_records(state.data.overview.database.stale, &state.data.completeness);
+    let backups = client.get("backups").await.and_then(|answer| decode::<Answer<_>>(&answer));
+    let backup = backup(&records, backups.map(|answer| answer.data), arguments.backup_max_age);
+    checks.extend(of_cluster(&state.data, backup).into_iter().chain(state.data.placement.as_ref().map(placement)));
     checks.extend(state.data.router.as_ref().and_then(guessed_methods));
     let nodes: Answer<Vec<FullNode>> = decode(&client.get("nodes").await?)?;
     let sidecars = nodes.data.iter().filter(|node| node.version.is_some());
     checks.extend(digests(&Vec::from_iter(sidecars.map(|node| (node.node.storage.as_str(), node.has_digest)))));
-    let backups = client.get("backups").await.and_then(|answer| decode::<Answer<_>>(&answer));
-    checks.push(last_backup(backups.map(|answer| answer.data), arguments.backup_max_age));
+    checks.push(records);
     let exit = if checks.iter().all(|check| check.ok) { Exit::Well } else { Exit::Wrong };
     let rows = rows(&checks);
     match printer.output {
@@ -107,7 +109,8 @@ fn rows(of: &[Finding]) -> Rows {
 }
 
 fn of_cluster(
-    FullOverview { overview: all, completeness, outdated_database_servers, vacuum_blocker, availability, .. }: &FullOverview,
+    FullOverview { overview: all, outdated_database_servers, vacuum_blocker, availability, .. }: &FullOverview,
+    backup: Finding,
 ) -> Vec<Finding> {
     let named =
         |names: Vec<&str>, good: String| if names.is_empty() { (true, good) } else { (false, names.join(", ")) };
@@ -139,7 +142,7 @@ fn of_cluster(
                 None => (true, "none is known".to_owned()),
             },
         ),
-        database_records(all.database.stale, completeness),
+        backup,
         check("nodes", named(down, healthy)),
         check("votes", named(disputed.map(|node| node.storage.as_str()).collect(), "supervisors agree".to_owned())),
         check("supervisors", named(silent.collect(), "all vote".to_owned())),
@@ -217,12 +220,14 @@ fn failover(status: &Status) -> (bool, String) {
 
 /// Whether the database is older than its nodes know, as after the restore of a backup.
 fn database_records(is_stale: bool, completeness: &Completeness) -> Finding {
-    let Completeness { compared, unknown, restored, lost, .. } = completeness;
+    let Completeness { compared, unknown, restored, lost, unrecovered, .. } = completeness;
     let (ok, mut detail) = if is_stale {
         (false, "an older backup than its nodes know".to_owned())
     } else if !lost.is_empty() {
         let ids: Vec<String> = lost.iter().map(ToString::to_string).collect();
         (false, format!("acknowledged writes are lost; ids of the repositories: {}", ids.join(" ")))
+    } else if !unrecovered.is_empty() {
+        (false, format!("some repositories are not recovered, such as {}", unrecovered.join(", ")))
     } else if compared.is_empty() {
         (true, "no node keeps records that would reveal an older backup".to_owned())
     } else {
@@ -238,8 +243,12 @@ fn database_records(is_stale: bool, completeness: &Completeness) -> Finding {
     Finding { what: "database records", ok, unknown: ok && compared.is_empty(), detail }
 }
 
-/// Without `max_age` only advice, because the data may be backed up by other means.
-fn last_backup(backups: Result<Vec<LastBackup>, Trouble>, max_age: Option<Duration>) -> Finding {
+/// Without `max_age` the age is only advice, because the data may be backed up by other means.
+fn backup(records: &Finding, backups: Result<Vec<LastBackup>, Trouble>, max_age: Option<Duration>) -> Finding {
+    // Monitors written for 0.1.0 learn of a stale database from this line.
+    if !records.ok {
+        return Finding { what: "backup", ok: false, unknown: false, detail: records.detail.clone() };
+    }
     let oldest = backups.map(|all| all.into_iter().max_by_key(|backup| backup.age_ms.unwrap_or(u64::MAX)));
     let (is_recent, detail) = match oldest {
         Err(why) => (false, format!("its age cannot be read: {why}")),
@@ -288,6 +297,22 @@ mod tests {
         assert_eq!(shown(&[("g1", Some(true)), ("g2", None)]).unwrap(), "ok: the service offers them");
         let warning = shown(&[("g1", Some(true)), ("g2", Some(false))]).unwrap();
         assert!(warning.starts_with("unknown: warning: the service on g2 has no digest"), "{warning}");
+    }
+
+    #[test]
+    fn by_default_the_line_backup_fails_for_a_stale_database_and_not_for_a_missing_backup() {
+        for is_stale in [false, true] {
+            let records = database_records(is_stale, &Completeness::default());
+            let aged = |age: Option<u64>| {
+                Ok(serde_json::from_value(serde_json::json!([{"virtual_storage": "v", "age_ms": age}])).unwrap())
+            };
+            let of_former_supervisor = Err(Trouble::new(Exit::Usage, "no such route"));
+            for backups in [aged(Some(1)), aged(Some(1 << 32)), aged(None), Ok(Vec::new()), of_former_supervisor] {
+                let line = backup(&records, backups, None);
+                assert_eq!((line.what, line.ok), ("backup", !is_stale));
+                assert_eq!(line.detail == "an older backup than its nodes know", is_stale);
+            }
+        }
     }
 
     #[test]

@@ -91,12 +91,16 @@ impl Recover {
             )
         })?;
         let exit = print(printer, "Recovered", &report)?;
-        if exit != Exit::Well {
+        if !report.missing.is_empty() {
             note(
                 "start the missing nodes or give them up with --without, and run it again: see docs/operations/recovery.md",
             );
+        } else if !report.left.is_empty() {
+            note(
+                "the repositories that are left serve no call until you decide which data counts: see docs/operations/recovery.md",
+            );
         }
-        printer.for_people("Next: start the supervisors, and set zones and settings again.\n")?;
+        printer.for_people("Next: start the supervisors if they are stopped, and set zones and settings again.\n")?;
         Ok(exit)
     }
 }

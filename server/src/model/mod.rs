@@ -359,6 +359,9 @@ pub struct Completeness {
     pub restored: u64,
     /// Ids of repositories of which acknowledged writes are lost, the first 100.
     pub lost: Vec<i64>,
+    /// Some of the paths at which sidecars have a repository of a lost database, and `quorate recover` has made no record.
+    #[serde(default)]
+    pub unrecovered: Vec<String>,
 }
 
 /// What would happen if a node failed.

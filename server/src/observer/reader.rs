@@ -4,7 +4,7 @@ use crate::facts::{CompleteUntil, DAY, Facts, NodeFacts, Timed, outdated_servers
 use crate::overview::stalls;
 use futures_util::future::join_all;
 use quorate::{
-    ClusterStatus, Supervisor,
+    ClusterStatus, Supervisor, UnrecoveredSearch,
     actors::BulkFailoverProgress,
     placement::PlacementReport,
     rules::{
@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Mutex, Notify, watch},
     task::JoinHandle,
     time::{Instant, timeout},
 };
@@ -187,6 +187,8 @@ pub(super) struct Reader<C> {
     changes: RepeatedRead<Changes>,
     copies: RepeatedRead<Vec<UnfinishedCopy>>,
     stalls: RepeatedRead<Vec<Stall>>,
+    unrecovered: RepeatedRead<Vec<String>>,
+    unrecovered_search: Arc<Mutex<UnrecoveredSearch>>,
     placement: RepeatedRead<Option<Arc<PlacementReport>>>,
     /// The verdicts, and when they changed.
     verdicts: BTreeMap<NodeId, (Verdict, Option<Instant>)>,
@@ -209,6 +211,8 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             changes,
             copies,
             stalls: RepeatedRead::new(OF_A_SHORT_READ),
+            unrecovered: RepeatedRead::new(OF_A_SHORT_READ),
+            unrecovered_search: Arc::default(),
             placement,
             verdicts,
             changed,
@@ -245,6 +249,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             self.states.start(&self.finished, async move { supervisor.repository_states().await.map(Arc::new) });
             let supervisor = self.supervisor.clone();
             self.copies.start(&self.finished, async move { supervisor.unfinished_copies(UNFINISHED).await });
+            self.search_unrecovered();
             self.placement.expire_if(|report| report.as_ref().is_some_and(|report| !report.counts.is_empty()));
             let supervisor = self.supervisor.clone();
             self.placement.start(&self.finished, async move {
@@ -255,6 +260,19 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             });
         }
         self.collect(QUICK).await
+    }
+
+    fn search_unrecovered(&mut self) {
+        let supervisor = self.supervisor.clone();
+        let search = Arc::clone(&self.unrecovered_search);
+        let last = self.unrecovered.timed().map(|read| read.value).unwrap_or_default();
+        self.unrecovered.start(&self.finished, async move {
+            match supervisor.unrecovered(&mut *search.lock().await).await {
+                // A broken control stream is a problem of its own.
+                Err(quorate::Error::Sidecar { .. }) => Ok(last),
+                found => found.map(Vec::from_iter),
+            }
+        });
     }
 
     async fn take_stalls(&mut self, patience: Duration) {
@@ -291,6 +309,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
         self.changes.take(patience).await;
         self.states.take(patience).await;
         self.copies.take(patience).await;
+        self.unrecovered.take(patience).await;
         // Nothing else waits for it: its end causes another collection.
         self.placement.take(Duration::ZERO).await;
         self.take_stalls(Duration::ZERO).await;
@@ -332,6 +351,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             labels: self.supervisor.labels(),
             sidecars: self.supervisor.sidecar_reports(),
             sidecar_details: self.supervisor.sidecar_details(),
+            unrecovered: self.unrecovered.timed().map(|read| read.value).unwrap_or_default(),
             placement: self.placement.timed().and_then(|read| read.value),
             placement_age: self.placement.age(),
             stalls_age: self.stalls.age(),

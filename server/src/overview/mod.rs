@@ -194,6 +194,7 @@ fn completeness(facts: &Facts) -> Completeness {
         unknown: names(others),
         restored: compared.restored,
         lost: compared.lost.keys().map(|repository| repository.0).collect(),
+        unrecovered: facts.unrecovered.clone(),
     }
 }
 

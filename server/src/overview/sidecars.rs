@@ -112,6 +112,11 @@ pub(super) fn problems(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<Problem
         Problem { level: Level::Critical, ..of_node(node, text) }
     });
     let mut problems: Vec<Problem> = mixed.take(LISTED_MAX).chain(of_nodes.take(LISTED_MAX)).collect();
+    if !facts.unrecovered.is_empty() {
+        let paths = facts.unrecovered.join(", ");
+        let text = format!("Sidecars have repositories of a lost database that are not recovered, such as {paths}.");
+        problems.push(problem(Level::Critical, text, "quorate recover --dry-run".to_owned()));
+    }
     let mut doubting: Vec<_> = facts.sidecar_details.iter().filter(|(_, details)| details.doubts.total > 0).collect();
     doubting.sort_by_key(|(_, details)| Reverse(details.doubts.age));
     problems.extend(doubting.into_iter().take(LISTED_MAX).map(|(node, Details { doubts, .. })| {

@@ -158,6 +158,7 @@ fn a_lagging_replica_is_not_recovered_while_the_others_are_down() {
 
     let said = site.recover("s2", 1, &["--yes"]);
     assert!(said.contains("tenant-0 of default: later writes may be on g1, g2"), "{said}");
+    assert!(said.contains("start the missing nodes"), "{said}");
     site.supervisor("s2");
     assert_not_created(&site, &tenants);
     assert!(site.recover("s2", 4, &["--yes", "--without=g9"]).contains("cannot be given up"));
@@ -172,6 +173,38 @@ fn a_lagging_replica_is_not_recovered_while_the_others_are_down() {
     site.until_says("s2", "explain tenant-0", "Copies: 3 of 3");
     site.change("s2", "switchover tenant-0 --to=g1");
     site.assert_complete("s2", &tenants);
+}
+
+#[test]
+fn what_a_recovery_leaves_is_reported_until_an_operator_has_decided() {
+    let site = site(None);
+    let tenants = site.add_tenants("s1", 2);
+    ["s1", "g1", "g2"].iter().for_each(|name| site.stop(name));
+    for node in ["g1", "g2"] {
+        fs::remove_dir_all(site.path(node)).unwrap();
+        site.sidecar(node);
+    }
+    let said = site.recover("s2", 1, &["--yes"]);
+    assert!(said.contains("Left untouched: 2.") && !said.contains("missing"), "{said}");
+
+    site.supervisor("s2");
+    site.until_says("s2", "status", "3 of 3 healthy");
+    site.until_says("s2", "status", "not recovered, such as tenant-0, tenant-1.");
+    assert_eq!(site.ask("s2", "status").0, 1);
+    site.until_says("s2", "check -otsv", "database records\tWRONG");
+
+    site.change("s2", "repo add tenant-0 --replica=g3");
+    site.assert_complete("s2", &tenants[..1]);
+    site.until_says("s2", "status", "not recovered, such as tenant-1.");
+    site.change("s2", "repo remove tenant-0");
+    // The stored inventory still has the removed path.
+    site.stop("s2");
+    site.supervisor("s2");
+    site.until_says("s2", "status", "not recovered, such as tenant-1.");
+
+    site.recover("s2", 0, &["--yes", "--without=g1", "--without=g2"]);
+    site.assert_complete("s2", &tenants[1..]);
+    until("nothing is reported", || site.ask("s2", "status").0 == 0);
 }
 
 #[test]

@@ -76,3 +76,47 @@ async fn serve(node: &Node, mut incoming: Streaming<Bytes>, chunks: mpsc::Sender
         },
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::control_tests::open;
+    use futures_util::FutureExt as _;
+    use quorate::rules::{
+        epoch::{Era, FactsVersion},
+        ids::{NodeId, RepositoryId, Storage},
+        recovery::{RecoveryCall, RecoveryStep},
+        sidecar::{Claim, Route},
+    };
+    use std::convert::Infallible;
+
+    #[tokio::test]
+    async fn a_recovered_node_neither_exports_nor_restores_for_its_lost_database() {
+        let directory = tempfile::tempdir().unwrap();
+        let sidecar = open("g1", directory.path());
+        let storage: Storage = "g1".parse().unwrap();
+        let route = Route {
+            claim: Claim { repository: RepositoryId(1), epoch: "1.7".parse().unwrap(), primary: Some(storage.clone()) },
+            version: (Era(1), FactsVersion(1)),
+            hosts: [storage.clone()].into(),
+            copies: 1,
+            demanded: None,
+        };
+        let service = tower::service_fn(|request| accept(Arc::clone(&sidecar.node), request).map(Ok::<_, Infallible>));
+        let mut client = tonic::client::Grpc::new(service);
+
+        for step in [RecoveryStep::Fence(Era(2)), RecoveryStep::Release(Era(2))] {
+            let node = NodeId::new("v".parse().unwrap(), storage.clone());
+            let membership = &sidecar.node.membership;
+            membership.recover(&RecoveryCall { node, cluster: "new".parse().unwrap(), step }).await.unwrap();
+            for restores in [false, true] {
+                let call = BackupCall { log: membership.log(), path: "p".to_owned(), route: route.clone(), restores };
+                let messages = stream::iter([Bytes::from(serde_json::to_vec(&call).unwrap()), Bytes::new()]);
+                let method = http::uri::PathAndQuery::from_static(BackupCall::METHOD);
+                let response = client.streaming(tonic::Request::new(messages), method, BytesCodec).await.unwrap();
+                let refusal = response.into_inner().message().await.unwrap_err();
+                assert_eq!(refusal.message(), "it was recovered into another database", "{step:?}, {restores}");
+            }
+        }
+    }
+}

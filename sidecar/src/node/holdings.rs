@@ -77,24 +77,28 @@ fn load(store: &Store, paths: Vec<String>) -> io::Result<Vec<Holding>> {
 
 pub(super) async fn find(node: &Node, query: HoldingsQuery) -> io::Result<Vec<Holding>> {
     let shared = &node.engine.shared;
-    match query {
+    let mut holdings = match query {
         HoldingsQuery::After(path) => {
-            shared.blocking(move |store| load(store, store.paths_after(path.as_deref(), PAGE)?)).await
+            shared.blocking(move |store| load(store, store.paths_after(path.as_deref(), PAGE)?)).await?
         }
-        HoldingsQuery::Unlogged => unlogged(node).await,
+        HoldingsQuery::Unlogged => unlogged(node).await?,
+        HoldingsQuery::Logs(paths) => shared.blocking(move |store| load(store, paths)).await?,
         HoldingsQuery::Paths(paths) => {
             let is_fresh = node.meter.sized.refresh(&*node.meter.snapshots).await;
             let mut holdings = shared.blocking(move |store| load(store, paths)).await?;
             for held in &mut holdings {
-                held.predates_recovery =
-                    held.claim.as_ref().is_some_and(|claim| node.membership.identity.predates_recovery(claim.epoch));
                 // An earlier listing may have data that this sidecar has deleted since.
                 held.has_size = (is_fresh || held.claim.is_none()) && node.meter.sized.contains(&held.path);
             }
             holdings.retain(|held| held.claim.is_some() || held.has_data());
-            Ok(holdings)
+            holdings
         }
+    };
+    for held in &mut holdings {
+        held.predates_recovery =
+            held.claim.as_ref().is_some_and(|claim| node.membership.identity.predates_recovery(claim.epoch));
     }
+    Ok(holdings)
 }
 
 async fn unlogged(node: &Node) -> io::Result<Vec<Holding>> {

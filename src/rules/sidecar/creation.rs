@@ -19,6 +19,8 @@ use std::{
 pub enum HoldingsQuery {
     /// At these paths.
     Paths(Vec<String>),
+    /// At these paths, without asking the service for its sizes.
+    Logs(Vec<String>),
     /// The next page of all that have a log, in the order of their paths. The last page is empty.
     After(Option<String>),
     /// Data of the service without a log, up to one more than [`Inventory::PATHS_MAX`].

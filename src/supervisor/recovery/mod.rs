@@ -13,6 +13,7 @@ mod nodes;
 mod plan;
 mod records;
 
+pub use super::sidecars::UnrecoveredSearch;
 pub use plan::{RecoveryNote, RecoveryReport};
 
 use super::{ClusterStatus, Supervisor, open, settings::load_or_seed_settings};

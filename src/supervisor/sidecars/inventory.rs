@@ -15,7 +15,11 @@ use std::{
 use tokio::time::timeout;
 
 /// Maximum time for one response. The service may have to list all its repositories for it.
-const PAGE_MAX: Duration = Duration::from_secs(60);
+pub(super) const PAGE_MAX: Duration = Duration::from_secs(60);
+
+fn ids(holdings: &[Holding]) -> impl Iterator<Item = RepositoryId> {
+    holdings.iter().filter_map(|held| Some(held.claim.as_ref()?.repository))
+}
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Empty for a sidecar of version 1, which cannot tell.
@@ -38,6 +42,18 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Ok(self.within(store.inventory(node)).await?.unwrap_or_default())
     }
 
+    /// The holdings whose repository the database does not have at that path.
+    pub(super) async fn without_record(&self, mut holdings: Vec<Holding>) -> Result<Vec<Holding>, Error> {
+        let Some(store) = self.inner.store.epoch_log_store() else { return Ok(Vec::new()) };
+        let ids: BTreeSet<_> = ids(&holdings).collect();
+        let listed = self.within(store.repositories_listed(&ids)).await?;
+        let paths: BTreeMap<_, _> = listed.iter().map(|one| (one.repository, one.relative_path.as_str())).collect();
+        holdings.retain(|held| {
+            held.claim.as_ref().and_then(|claim| paths.get(&claim.repository)) != Some(&held.path.as_str())
+        });
+        Ok(holdings)
+    }
+
     /// Takes and stores the node's inventory, unless the database has a complete one of this era.
     pub(super) async fn update_inventory(&self, node: &NodeId) -> Result<Inventory, Error> {
         let era = Some(self.epochs_given().await?.era);
@@ -55,14 +71,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             let Some(last) = page.last() else { break };
             after = Some(last.path.clone());
 
-            let ids: BTreeSet<_> = page.iter().filter_map(|held| Some(held.claim.as_ref()?.repository)).collect();
-            highest = ids.iter().copied().fold(highest, Ord::max);
-            let listed = self.within(store.repositories_listed(&ids)).await?;
-            let paths: BTreeMap<_, _> = listed.iter().map(|one| (one.repository, one.relative_path.as_str())).collect();
-            for held in page {
-                if held.claim.as_ref().and_then(|claim| paths.get(&claim.repository)) != Some(&held.path.as_str()) {
-                    inventory.add_unknown(held);
-                }
+            highest = ids(&page).fold(highest, Ord::max);
+            for held in self.without_record(page).await? {
+                inventory.add_unknown(held);
             }
         }
         if inventory.was_removed {

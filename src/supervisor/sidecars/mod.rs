@@ -9,9 +9,13 @@ mod checks;
 mod creation;
 mod inventory;
 mod requests;
+#[cfg(feature = "grpc")]
+mod unrecovered;
 
 pub(super) use catch_up::SourceFailed;
 pub(super) use checks::CheckPermits;
+#[cfg(feature = "grpc")]
+pub use unrecovered::UnrecoveredSearch;
 
 use super::Supervisor;
 use crate::{
