@@ -11,7 +11,7 @@ use crate::{
 use authority::Authority;
 use database::Database;
 use machine::{API_PORT, Cluster, Host, Machine, ROUTER_PORT};
-use quorate::transport::NodeAddress;
+use quorate::rules::address::{AddressParts, NodeAddress};
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
@@ -100,14 +100,27 @@ impl Init {
             }
         }
         for host in &self.nodes {
-            NodeAddress::new(host.fill(&self.service)).map_err(|why| format!("--service: {why}"))?;
-        }
-        // Three sidecars would apply each write to one service.
-        if self.nodes.len() > 1 && self.nodes[0].is_loopback() && !self.service.contains("{host}") {
-            let allowed = "on loopback each node needs its own, as with tcp://{host}:50051";
-            return Err(format!("--service {} is not allowed: {allowed}", self.service));
+            let service = NodeAddress::new(host.fill(&self.service)).map_err(|why| format!("--service: {why}"))?;
+            // Several sidecars would apply each write to one service.
+            if self.nodes.len() > 1
+                && !self.service.contains("{host}")
+                && (host.is_loopback() || self.is_listed(&service))
+            {
+                let allowed = "each node needs its own, as with tcp://{host}:50051";
+                return Err(format!("--service {} is not allowed: {allowed}", self.service));
+            }
         }
         Ok(())
+    }
+
+    /// Whether the address names one of the machines.
+    fn is_listed(&self, address: &NodeAddress) -> bool {
+        let (AddressParts::Tcp { host, .. } | AddressParts::Tls { host, .. } | AddressParts::Dns { host, .. }) =
+            address.place()
+        else {
+            return false;
+        };
+        host.parse().is_ok_and(|host| self.nodes.contains(&host) || self.hosts.contains(&host))
     }
 
     /// The absolute path of `--out`.
