@@ -45,6 +45,11 @@ const PREFIX: &str = "quorate-dev-";
 const START_MAX: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Whether a variable sets one of the supervisors' timeouts, which a slow machine needs to raise.
+fn is_timeout(variable: &str) -> bool {
+    ["_TIMEOUT", "_TTL", "__STALL_LIMIT", "__HOLD"].iter().any(|end| variable.ends_with(end))
+}
+
 pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
     /// `None`: the nodes run another service, to which only the user writes.
@@ -121,7 +126,8 @@ impl Cluster {
             let mut command = Command::new(std::env::current_exe()?);
             command.args(["serve", "--with-parent", "--config"]).arg(&file);
             // The database's address in the environment would win over the file's.
-            for (variable, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUORATE_")) {
+            for (variable, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUORATE_") && !is_timeout(name))
+            {
                 command.env_remove(variable);
             }
             self.supervisors

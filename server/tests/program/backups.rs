@@ -1,9 +1,10 @@
 //! `repo backup` and `repo restore`, with real sidecars.
 
 use crate::{
-    daily::well,
+    copies::up_to_date,
+    patient::{ask, cluster},
     process::{Cluster, until},
-    sidecars::{Client, PATH, cluster, data, dev, primary},
+    sidecars::{Client, PATH, data, dev},
 };
 use std::{
     fs,
@@ -18,10 +19,17 @@ use tonic::Code;
 
 const OTHER: [(&str, &str); 1] = [("quorate-path", "other")];
 
+fn well(cluster: &Cluster, arguments: &[&str]) -> String {
+    let (code, said, errors) = ask(cluster, arguments);
+    assert_eq!(code, 0, "{arguments:?}: {said}{errors}");
+    said
+}
+
 /// The exit code, and all output.
 fn repo(cluster: &Cluster, command: &str, directory: &Path, more: &[&str]) -> (i32, String) {
     let flags: &[&str] = if command == "backup" { &["--to"] } else { &["--yes", "--reason", "a test", "--from"] };
-    let (code, said, errors) = cluster.ask(&[&["repo", command], flags, &[directory.to_str().unwrap()], more].concat());
+    let (code, said, errors) =
+        ask(cluster, &[&["repo", command], flags, &[directory.to_str().unwrap()], more].concat());
     (code, said + &errors)
 }
 
@@ -32,9 +40,10 @@ fn assert_ends((code, said): (i32, String), expected: i32, text: &str) {
 
 /// A backup of [`PATH`] with the key `first`, and of `other` with `second`. Both then get the key `later`.
 fn backed_up() -> (Cluster, Client, PathBuf) {
-    let cluster = cluster(&[]);
+    let cluster = cluster();
     let (client, directory) = (Client::of(&cluster, 0), cluster.folder().join("backup"));
     client.put("second", &OTHER).unwrap();
+    up_to_date(&cluster);
     assert_ends(repo(&cluster, "backup", &directory, &["--all"]), 0, "Backed up 2 repositories");
     client.put("later", &[]).and(client.put("later", &OTHER)).unwrap();
     (cluster, client, directory)
@@ -47,7 +56,7 @@ fn file_with(directory: &Path, key: &str) -> PathBuf {
 
 #[test]
 fn a_restore_replaces_the_data_on_all_nodes_and_adds_a_missing_repository() {
-    let cluster = cluster(&[]);
+    let cluster = cluster();
     let (client, directory, before) = (Client::of(&cluster, 0), cluster.folder().join("backup"), data(&cluster, "g1"));
     assert_ends(repo(&cluster, "backup", &directory, &[PATH]), 0, "Backed up 1 repository");
     assert_eq!(file_with(&directory, "<first>").metadata().unwrap().permissions().mode() & 0o077, 0);
@@ -55,7 +64,7 @@ fn a_restore_replaces_the_data_on_all_nodes_and_adds_a_missing_repository() {
     assert_ends(repo(&cluster, "restore", &directory, &[PATH]), 0, "Restored 1 repository");
     assert_eq!(client.get("later", &[]).unwrap_err().code(), Code::NotFound);
     until("all nodes have it", || ["g1", "g2", "g3"].iter().all(|node| data(&cluster, node) == before));
-    assert!(cluster.ask(&["history", "--type", "repository"]).1.contains("repo restore"));
+    assert!(ask(&cluster, &["history", "--type", "repository"]).1.contains("repo restore"));
     assert_ends(repo(&cluster, "restore", &directory, &[PATH, "--as", "other"]), 0, "Restored");
     client.get("first", &OTHER).unwrap();
 }
@@ -119,7 +128,7 @@ fn interrupted_backups_and_restores_continue_only_when_they_are_told_to() {
         assert_ends(repo(&cluster, "restore", &directory, &["--all", "--resume"]), 4, why);
         assert_eq!(fs::read_to_string(&progress).unwrap(), text);
     }
-    let primary: serde_json::Value = serde_json::from_str(&cluster.ask(&["primary", PATH, "-o", "json"]).1).unwrap();
+    let primary: serde_json::Value = serde_json::from_str(&ask(&cluster, &["primary", PATH, "-o", "json"]).1).unwrap();
     fs::write(&progress, format!("{{\"cluster\":{}}}\n{done}\n", primary["data"]["cluster"])).unwrap();
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 4, "a restore is unfinished");
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--resume"]), 0, "Restored 1 repository");
@@ -145,7 +154,7 @@ fn a_backup_skips_only_what_is_unchanged_and_outlives_the_previous_one() {
         let inode = |directory: &Path| file_with(directory, "<second>").metadata().unwrap().ino();
         let (previous, _) = next_backup(&cluster);
         let linked = inode(&previous);
-        cluster.ask(&["verify", "other", "--yes"]);
+        ask(&cluster, &["verify", "other", "--yes"]);
         client.put("third", &[]).unwrap();
         let (directory, unchanged) = next_backup(&cluster);
         assert!(!previous.exists() && file_with(&directory, "<third>").exists());
@@ -158,7 +167,8 @@ fn a_backup_skips_only_what_is_unchanged_and_outlives_the_previous_one() {
     assert_eq!(next_backup(&cluster).1, 0);
 
     client.put("fourth", &[]).unwrap();
-    dev(&cluster, "kill", &primary(&cluster));
+    up_to_date(&cluster);
+    dev(&cluster, "kill", well(&cluster, &["primary", PATH]).split(' ').next().unwrap());
     client.get("fourth", &[]).and(client.get("second", &OTHER)).unwrap();
     next_backup(&cluster);
     assert_ends(repo(&cluster, "restore", &next_backup(&cluster).0, &["--all"]), 0, "Restored 2");
@@ -168,24 +178,29 @@ fn a_backup_skips_only_what_is_unchanged_and_outlives_the_previous_one() {
 
 #[test]
 fn zones_and_settings_are_restored_on_request() {
-    let cluster = cluster(&[]);
-    let set = |zone: &str, priority, watermark| {
+    let cluster = cluster();
+    let set = |zone: &str, priority, watermark: &str| {
         well(&cluster, &["zone", "g1", zone, "--yes"]);
         well(&cluster, &["priority", "g2", priority, "--yes"]);
         well(&cluster, &["settings", &format!("preferred_zone={zone}"), watermark, "--yes", "--reason=a test"]);
         until("it is shown", || {
-            let nodes = cluster.ask(&["nodes", "-ojson"]).1;
-            nodes.contains(zone) && nodes.contains(&format!("\"priority\":{priority}"))
+            let nodes = ask(&cluster, &["nodes", "-ojson"]).1;
+            let settings = well(&cluster, &["settings"]);
+            settings.contains(zone)
+                && settings.contains(&watermark.replace('=', " = "))
+                && nodes.contains(zone)
+                && nodes.contains(&format!("\"priority\":{priority}"))
         });
     };
     set("rack-a", "70", "watermark=99");
     let settings = well(&cluster, &["settings"]);
     let (directory, _) = next_backup(&cluster);
+    assert!(settings.contains("voter_ttl = 60000"), "`dev` passes timeouts on: {settings}");
     set("rack-b", "80", "watermark=98");
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 0, "only --settings restores");
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--settings"]), 0, "priority of g2: 80 → 70");
-    assert_eq!(well(&cluster, &["settings"]), settings);
-    until("g1 is in its zone", || cluster.ask(&["nodes"]).1.contains("rack-a"));
+    until("the settings are back", || well(&cluster, &["settings"]) == settings);
+    until("g1 is in its zone", || ask(&cluster, &["nodes"]).1.contains("rack-a"));
 
     let file = directory.join("cluster.json");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("rack-a", "rack-c")).unwrap();
@@ -201,8 +216,9 @@ pub(crate) fn get(cluster: &Cluster, path: &str) -> String {
 
 #[test]
 fn only_a_backup_of_everything_counts_in_the_check_and_the_metrics() {
-    let cluster = cluster(&[]);
-    let checks = |flag, expected: &str| until(expected, || cluster.ask(&["check", "-otsv", flag]).1.contains(expected));
+    let cluster = cluster();
+    let checks =
+        |flag, expected: &str| until(expected, || ask(&cluster, &["check", "-otsv", flag]).1.contains(expected));
     let time = || {
         let metrics = get(&cluster, "/metrics");
         let line = metrics.lines().find(|line| line.starts_with("quorate_last_backup_timestamp_seconds{")).unwrap();
@@ -221,7 +237,7 @@ fn only_a_backup_of_everything_counts_in_the_check_and_the_metrics() {
 
 #[test]
 fn a_restore_to_a_path_that_the_service_rejects_says_so_and_leaves_nothing() {
-    let cluster = cluster(&[]);
+    let cluster = cluster();
     let (directory, _) = next_backup(&cluster);
     // The service cannot keep this path in its file.
     let file = quorate_server::checksum::hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, b"bad").as_ref());

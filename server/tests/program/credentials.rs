@@ -1,6 +1,7 @@
 //! The commands that `quorate init` prints, and the manual's procedures for the credentials that it writes.
 
 use crate::{
+    patient::TIMEOUTS,
     process::{PROGRAM, run, until},
     server::Server,
     sidecars::Process,
@@ -29,17 +30,6 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 /// The time within which a changed file applies.
 const RELOAD: Duration = Duration::from_millis(450);
-
-/// Ten processes of a debug build share a busy machine.
-const TIMEOUTS: [(&str, &str); 7] = [
-    ("QUORATE_HEALTH__TIMEOUT", "3s"),
-    ("QUORATE_HEALTH__CONNECT_TIMEOUT", "3s"),
-    ("QUORATE_HEALTH__STALL_LIMIT", "3s"),
-    ("QUORATE_HEALTH__SIDECAR_TIMEOUT", "0s"),
-    ("QUORATE_CONSENSUS__VOTE_TTL", "30s"),
-    ("QUORATE_CONSENSUS__VOTER_TTL", "30s"),
-    ("QUORATE_ROUTER__HOLD", "30s"),
-];
 
 /// Three machines on loopback. They run in `live`; the operator edits `master`, and `original` stays as it was written.
 struct Site {
@@ -128,7 +118,7 @@ impl Site {
     }
 
     fn until_shown(&self, command: &str, text: &str) {
-        until(text, || self.sh(&format!("{} {command} || true", self.cli)).contains(text));
+        until(text, || self.sh(&format!("{} --timeout 20 {command} || true", self.cli)).contains(text));
     }
 
     fn probe(&self, host: &str, path: &str) -> String {
@@ -159,7 +149,7 @@ impl Site {
 
     /// Its snapshots need new connections between the sidecars.
     fn add_tenant(&self, name: &str) {
-        let add = format!("{} repo add {name} --reason test --yes", self.cli);
+        let add = format!("{} --timeout 60 repo add {name} --reason test --yes", self.cli);
         until("the tenant is added", || self.shell(&add).output().unwrap().status.success());
         self.put(name, self.tls("live")).unwrap();
         self.until_shown(&format!("explain {name}"), "Copies: 3 of 3");
@@ -321,5 +311,8 @@ fn init_names_a_wrong_argument_and_writes_nothing() {
             run(&["init", "--hosts", hosts, "--database", database, "--out", root.path().to_str().unwrap()]);
         assert!(code == 2 && errors.contains(expected) && !errors.contains("hunter2"), "{hosts}: {errors}");
     }
+    let shared = ["init", "--hosts=a.example,b.example", "--service=tcp://a.example:1", "--database", url, "--out"];
+    let (code, _, errors) = run(&[&shared[..], &[root.path().to_str().unwrap()]].concat());
+    assert!(code == 2 && errors.contains("each node needs its own"), "{errors}");
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
 }

@@ -1,8 +1,9 @@
 //! Sidecars on a small disk, which is a tmpfs in a mount namespace of the test.
 
 use crate::{
+    patient::{ask, cluster},
     process::until,
-    sidecars::{Client, PATH, assert_on_all_nodes_once, cluster, dev, primary, sum_of},
+    sidecars::{Client, PATH, assert_on_all_nodes_once, dev, primary, sum_of},
 };
 use std::{env, fs, path::Path, process::Command, thread};
 
@@ -29,13 +30,13 @@ fn a_primary_whose_disk_is_full_is_replaced_without_a_failed_write_and_returns_b
     if env::var_os(IS_INSIDE).is_none() {
         return run_again_in_mount_namespace();
     }
-    let cluster = cluster(&[]);
+    let cluster = cluster();
     let client = Client::of(&cluster, 0);
     let node = cluster.folder().join("g1");
-    let status_says = |text| cluster.ask(&["status"]).1.contains(text);
+    let status_says = |text| ask(&cluster, &["status"]).1.contains(text);
     let make_primary = || {
         until("g1 is primary", || {
-            cluster.ask(&["switchover", PATH, "--to", "g1", "--yes"]);
+            ask(&cluster, &["switchover", PATH, "--to", "g1", "--yes"]);
             client.get("first", &[]).is_ok() && primary(&cluster) == "g1"
         })
     };

@@ -12,6 +12,7 @@ mod faults;
 mod hooks;
 mod import;
 mod parent;
+mod patient;
 mod placement;
 mod process;
 mod recovery;

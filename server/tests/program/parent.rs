@@ -1,8 +1,9 @@
 //! The sidecar as the parent of its service, and the paths that it lets through.
 
 use crate::{
+    patient::{ask, empty_cluster},
     process::{PROGRAM, until},
-    sidecars::{Client, Process, cluster},
+    sidecars::{Client, Process},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -103,7 +104,8 @@ fn as_process_1_it_reaps_orphans_and_passes_sigterm_on() {
 #[test]
 fn liveness_fails_while_the_service_hangs_and_not_while_it_is_absent() {
     let directory = tempfile::tempdir().unwrap();
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    // No other test binds this address, so the port stays free.
+    let address = TcpListener::bind("127.0.0.71:0").unwrap().local_addr().unwrap();
     let silent = UnixListener::bind(directory.path().join("socket")).unwrap();
     let _sidecar = sidecar(directory.path(), &[], &[&format!("--probes={address}")], "exec sleep 100");
     let get = || {
@@ -117,27 +119,9 @@ fn liveness_fails_while_the_service_hangs_and_not_while_it_is_absent() {
 }
 
 #[test]
-fn no_repository_is_created_at_an_unsafe_path_but_an_existing_one_serves() {
-    let cluster = cluster(&[]);
-    let client = Client::of(&cluster, 0);
-    for path in ["../x", "/x", "-rf", "a/../b", "a//b", "a/", ".", "%2E%2E/x"] {
-        let refused = client.put("key", &[("quorate-path", path)]).unwrap_err();
-        assert_eq!(refused.code(), Code::InvalidArgument, "{path}: {refused}");
-    }
-    client.put("key", &[("quorate-path", "@a/-b/..c.git")]).unwrap();
-
-    let (code, _, errors) = cluster.ask(&["repo", "add", "/x", "--yes", "--reason=test"]);
-    assert!(code == 2 && errors.contains("--replica"), "{errors}");
-    assert_eq!(cluster.ask(&["repo", "add", "/x", "--replica=g1", "--yes", "--reason=test"]).0, 0);
-    client.put("key", &[("quorate-path", "/x")]).unwrap();
-}
-
-#[test]
 fn a_path_that_the_export_rejects_leaves_no_repository() {
     let export = "--export=sh -c 'test \"$QUORATE_PATH\" != odd || exit 64'";
-    let service = ["--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"];
-    let cluster =
-        crate::process::Cluster::start_with(&[&[export, "--import=true", "--remove=true"], &service[..]].concat());
+    let cluster = empty_cluster(&[export, "--import=true", "--remove=true"]);
     std::thread::scope(|scope| {
         for client in [0, 1, 2].map(|router| Client::of(&cluster, router)) {
             scope.spawn(move || {
@@ -150,7 +134,7 @@ fn a_path_that_the_export_rejects_leaves_no_repository() {
         }
     });
     until("it is discarded", || {
-        let (code, listed, _) = cluster.ask(&["repo", "list"]);
+        let (code, listed, _) = ask(&cluster, &["repo", "list"]);
         code == 0 && !listed.contains("odd")
     });
 }

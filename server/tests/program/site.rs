@@ -108,6 +108,7 @@ impl Site {
         let node = |node: &&str| format!("{{ storage = '{node}', address = 'tcp://{}' }},", self.address(node));
         let text = format!(
             "name = '{name}'\ndatabase.url = '{}'\nserver.socket = '{}.sock'\nrouter.listen = '{}'\nrouter.create = true\n\
+             request_timeout = '30s'\nhealth = {{ timeout = '1s', connect_timeout = '1s', stall_limit = '3s', sidecar_timeout = '0s' }}\n\
              [[virtual_storage]]\nname = 'default'\ndefault_replication_factor = 3\nnode = [{}]\n",
             url.unwrap_or(&sqlite),
             self.path(name).display(),
@@ -139,7 +140,8 @@ impl Site {
     /// Returns the exit code, and the output followed by the errors.
     pub(crate) fn ask(&self, supervisor: &str, words: &str) -> (i32, String) {
         let socket = format!("{}.sock", self.path(supervisor).display());
-        let (code, said, errors) = with(&[("QUORATE_SERVER", &socket)], &words.split(' ').collect::<Vec<_>>());
+        let (code, said, errors) =
+            with(&[("QUORATE_SERVER", &socket)], &words.split(' ').chain(["--timeout=30"]).collect::<Vec<_>>());
         (code, said + &errors)
     }
 
