@@ -62,6 +62,57 @@ async fn a_rebuild_takes_another_target_if_its_copy_keeps_failing() {
     until("it is rebuilt", async || cluster.assigned("r0").await == "g1 g2 g5").await;
 }
 
+/// The first target is g4, whose copies fail.
+async fn raise_factor(cluster: &Cluster, factor: u32) {
+    let repository = cluster.one.repository(&path("r0")).await.unwrap().facts.repository;
+    let moves = cluster.one.plan_replication_factor(&vs(), [repository].into(), factor).await.unwrap().moves;
+    assert_eq!(moves[0].to, Some(storage("g4")));
+    *cluster.disks.read_only.lock().unwrap() = "g4";
+    cluster.one.start_moves(&vs(), &moves).await.unwrap();
+}
+
+#[actix::test]
+async fn a_raised_factor_is_reached_on_other_targets_if_a_copy_keeps_failing() {
+    let cluster = Cluster::new(1, &["g4", "g5", "g6"]).await;
+    raise_factor(&cluster, 5).await;
+    until("the moves end", async || cluster.one.placement_report().await.unwrap().counts.is_empty()).await;
+    assert_eq!([cluster.assigned("r0").await, cluster.having("r0")], ["g1 g2 g3 g5 g6"; 2]);
+}
+
+#[actix::test]
+async fn a_factor_that_needs_the_failing_target_takes_it_last_and_keeps_trying() {
+    let cluster = Cluster::new(1, &["g4", "g5"]).await;
+    raise_factor(&cluster, 5).await;
+    until("g5 goes first", async || cluster.having("r0") == "g1 g2 g3 g5").await;
+    until_attempts(&cluster.one, 1, 5).await;
+    *cluster.disks.read_only.lock().unwrap() = "";
+    until("g4 follows", async || cluster.having("r0") == "g1 g2 g3 g4 g5").await;
+}
+
+#[actix::test]
+async fn a_cancelled_factor_takes_no_other_target() {
+    let cluster = Cluster::new(1, &["g4", "g5"]).await;
+    raise_factor(&cluster, 4).await;
+    until_attempts(&cluster.one, 1, 1).await;
+    cluster.one.cancel_moves().await.unwrap();
+    until("the moves end", async || cluster.one.placement_report().await.unwrap().counts.is_empty()).await;
+    assert_eq!(cluster.assigned("r0").await, "g1 g2 g3");
+}
+
+#[actix::test]
+async fn an_operators_move_keeps_its_failing_target_and_leaves_its_slot_to_the_next() {
+    let cluster = Cluster::new(2, &["g4", "g5"]).await;
+    *cluster.disks.read_only.lock().unwrap() = "g4";
+    cluster.one.placement_settings_update(|settings| settings.move_limit = 1).await.unwrap();
+    for (repository, to) in [("r0", "g4"), ("r1", "g5")] {
+        let planned = cluster.one.plan_move(&path(repository), &storage("g3"), &storage(to)).await.unwrap();
+        cluster.one.start_moves(&vs(), &[planned]).await.unwrap();
+    }
+    until("the next has moved", async || cluster.having("r1") == "g1 g2 g5").await;
+    until_attempts(&cluster.one, 1, 5).await;
+    assert_eq!(cluster.assigned("r0").await, "g1 g2 g3 g4");
+}
+
 #[actix::test]
 async fn a_move_without_another_target_stays_and_leaves_its_slot_to_the_next() {
     let cluster = Cluster::new(2, &["g4"]).await;

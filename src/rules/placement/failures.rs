@@ -59,8 +59,8 @@ impl FailedTargets {
     }
 }
 
-/// Whether a move whose copy fails is rolled back. Otherwise it stays, with the copier's backoff.
-pub(super) fn gives_up(stored: &StoredMove, nodes: &NodeConditions, watermark: u8) -> bool {
+/// Whether another node could be the target of a move that has started.
+pub(super) fn has_alternative(stored: &StoredMove, nodes: &NodeConditions, watermark: u8) -> bool {
     let Move { repository, from, to, reason, bytes, .. } = &stored.planned;
     let Some(hosts) = stored.repository.as_ref().map(|moving| &moving.assigned) else { return false };
     let staying = || {
@@ -77,14 +77,19 @@ pub(super) fn gives_up(stored: &StoredMove, nodes: &NodeConditions, watermark: u
             && node.has_room_for(*reason, *bytes, watermark)
             && (!needs_zone || adds_zone(node))
     };
+    nodes.iter().any(is_alternative)
+}
 
-    match reason {
-        MoveReason::Rebuild | MoveReason::Decommission => nodes.iter().any(is_alternative),
+/// Whether a move whose copy fails is rolled back. Otherwise it stays, with the copier's backoff.
+pub(super) fn gives_up(stored: &StoredMove, nodes: &NodeConditions, watermark: u8) -> bool {
+    // A repository has one move at a time, and a rebuild goes first.
+    let hosts = stored.repository.iter().flat_map(|moving| &moving.assigned);
+    let blocks_rebuild = hosts.filter_map(|host| nodes.get(host)).any(|node| node.is_dead);
+    match stored.planned.reason {
+        MoveReason::Rebuild | MoveReason::Decommission => has_alternative(stored, nodes, watermark),
         MoveReason::Zone | MoveReason::Watermark | MoveReason::Balance => true,
-        // No plan would bring it back. But a repository has one move at a time, and a rebuild goes first.
-        MoveReason::Operator | MoveReason::Factor => {
-            hosts.iter().filter_map(|host| nodes.get(host)).any(|node| node.is_dead)
-        }
+        MoveReason::Factor => blocks_rebuild || has_alternative(stored, nodes, watermark),
+        MoveReason::Operator => blocks_rebuild,
         MoveReason::Rollback | MoveReason::Surplus => false,
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Delay, MoveReason, NodeCondition, NodeConditions, PlacementSettings, Step, StoredMove,
-    failures::{FailedCopies, gives_up},
+    failures::{FailedCopies, gives_up, has_alternative},
     next_step,
 };
 use crate::rules::ids::{NodeId, RepositoryId, VirtualStorage};
@@ -51,6 +51,12 @@ impl Survey {
             return next_step(&StoredMove { is_cancelled: true, ..stored }, nodes, watermark);
         }
         step
+    }
+
+    pub(crate) fn has_other_target(&self, stored: &StoredMove) -> bool {
+        self.nodes
+            .get(&stored.virtual_storage)
+            .is_some_and(|nodes| has_alternative(stored, nodes, self.settings.watermark))
     }
 
     pub(super) fn is_failing(&self, stored: &StoredMove) -> bool {

@@ -1,17 +1,18 @@
 //! Finds the moves that make no progress, for the mover and for operators.
 
-use super::Supervisor;
+use super::{Supervisor, planning::Wanted};
 use crate::{
     error::Error,
     rules::{
         ids::NodeId,
         placement::{
-            Stage, Step, StoredMove, Survey,
+            MoveReason, Stage, Step, StoredMove, Survey,
             failures::{FailedCopies, FailedCopy},
         },
         sidecar::{Condition, Finding},
     },
     store::{UnfinishedCopy, placement::PlacementRecords},
+    telemetry,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -58,6 +59,60 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         let placement = &self.inner.placement;
         Ok(placement.failures().targets.observe(placement.now(), copies))
+    }
+
+    /// Only its moves record a raised replication factor, so one is rolled back only after its successor is stored. Takes the rollbacks that
+    /// must wait out of `steps`, and returns their ids.
+    pub(super) async fn retarget_factor_moves(&self, steps: &mut Vec<(StoredMove, Step)>) -> Vec<i64> {
+        let needs_successor = |(stored, step): &&(StoredMove, Step)| {
+            stored.planned.reason == MoveReason::Factor && !stored.is_cancelled && matches!(step, Step::RollBack(_))
+        };
+        let mut pending: BTreeSet<i64> = steps.iter().filter(needs_successor).map(|(stored, _)| stored.id).collect();
+        if !pending.is_empty()
+            && let Err(error) = self.store_successors(&mut pending).await
+        {
+            telemetry::placement_failed(&error);
+            for id in &pending {
+                self.inner.placement.failures().record_step(*id, Some(&error));
+            }
+        }
+        steps.retain(|(stored, _)| !pending.contains(&stored.id));
+        pending.into_iter().collect()
+    }
+
+    /// Removes the moves from `pending` that may be rolled back now. It is idempotent.
+    async fn store_successors(&self, pending: &mut BTreeSet<i64>) -> Result<(), Error> {
+        let survey = self.survey().await?;
+        let mut moves = self.within(self.placement_store()?.moves_next(None, u32::MAX)).await?;
+        moves.retain(|stored| stored.planned.reason == MoveReason::Factor && !stored.is_cancelled);
+        // The last move of a repository leads to the factor that was asked for last.
+        moves.sort_by_key(|stored| stored.id);
+        let factors: BTreeMap<_, _> =
+            moves.iter().map(|stored| (stored.planned.repository, stored.planned.copies)).collect();
+
+        let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for stored in moves.iter().filter(|stored| pending.contains(&stored.id) && survey.has_other_target(stored)) {
+            let repository = stored.planned.repository;
+            if let Some(factor) = factors.get(&repository).filter(|factor| **factor >= stored.planned.copies) {
+                groups.entry((&stored.virtual_storage, *factor)).or_default().insert(repository, stored.id);
+            }
+        }
+        *pending = groups.values().flat_map(BTreeMap::values).copied().collect();
+
+        for ((of, factor), ids) in groups {
+            let wanted = Wanted {
+                factor: Some((ids.keys().copied().collect(), factor)),
+                given_up: ids.values().copied().collect(),
+                ..Wanted::default()
+            };
+            let mut successors = self.plan(&survey, of, wanted).await?.0.moves;
+            successors.retain(|planned| planned.reason == MoveReason::Factor);
+            self.start_moves(of, &successors).await?;
+            for id in successors.iter().filter_map(|planned| ids.get(&planned.repository)) {
+                pending.remove(id);
+            }
+        }
+        Ok(())
     }
 
     /// Why moves do not make the step that is due, by their ids. Only the supervisor with the lease knows the errors.

@@ -29,6 +29,8 @@ pub(super) struct Wanted {
     pub(super) rebuild: bool,
     pub(super) rebalance: bool,
     pub(super) factor: Option<(BTreeSet<RepositoryId>, u32)>,
+    /// The ids of running moves that count as rolled back.
+    pub(super) given_up: BTreeSet<i64>,
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
@@ -169,7 +171,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             self.sizes(of).await.map_or_else(|error| (BTreeMap::new(), Some(error)), |sizes| (sizes, None));
         // Before the repositories, so that a move which ends in between is not missing from both.
         let started = self.within(self.placement_store()?.moves_next(None, 0)).await?;
-        let running: Vec<Move> = started.into_iter().filter(|one| !one.is_cancelled).map(|one| one.planned).collect();
+        let outcome = |StoredMove { id, planned, .. }| match planned.to {
+            Some(to) if wanted.given_up.contains(&id) => Move { from: Some(to), to: None, ..planned },
+            _ => planned,
+        };
+        let running: Vec<Move> = started.into_iter().filter(|one| !one.is_cancelled).map(outcome).collect();
         let (of, rebalance) = (of.clone(), wanted.rebalance && unmeasured.is_none());
         let planned = self.with_index(move |index| {
             let facts = PlacementFacts { nodes: &nodes, watermark, sizes: &sizes, running: &running };

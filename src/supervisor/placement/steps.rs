@@ -48,7 +48,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let mut handovers = BTreeMap::new();
         for (of, nodes) in &survey.nodes {
             let rebuild = settings.rebuild_halt(survey.is_paused, nodes).is_none();
-            let (mut planned, error) = self.plan(&survey, of, Wanted { rebuild, rebalance, factor: None }).await?;
+            let (mut planned, error) =
+                self.plan(&survey, of, Wanted { rebuild, rebalance, ..Wanted::default() }).await?;
             if let Some(error) = error.inspect(telemetry::placement_failed).filter(|_| rebalance) {
                 *unmeasured = Some(error);
                 rebalance = false;
@@ -94,10 +95,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// A step that fails is left to a later round.
-    pub(super) async fn advance_moves(&self, steps: Vec<(StoredMove, Step)>) -> Advanced {
+    pub(super) async fn advance_moves(&self, mut steps: Vec<(StoredMove, Step)>) -> Advanced {
         let mut advanced = Advanced::default();
         let mut changes = Vec::new();
         self.inner.placement.failures().expire_steps();
+        advanced.failed = self.retarget_factor_moves(&mut steps).await;
         let prepare = async |(stored, step)| (self.reclaim_and_prepare(&stored, &step).await, stored, step);
         let mut prepared = stream::iter(steps).map(prepare).buffer_unordered(STEPS_MAX);
         while let Some((result, stored, step)) = prepared.next().await {
