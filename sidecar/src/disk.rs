@@ -15,6 +15,8 @@ use std::{
 use tokio::sync::Notify;
 
 const MARGIN_MAX: u64 = 32 << 20;
+/// The smallest disk that the log cannot fill. fjall's journal grows to 80 MiB, and has no lower setting.
+const CAPACITY_MIN: u64 = 128 << 20;
 
 /// What needs free space, with the number of margins that it must leave.
 #[derive(Clone, Copy)]
@@ -33,19 +35,39 @@ pub(crate) enum Need {
 #[derive(Clone, Copy)]
 pub(crate) struct Room {
     pub(crate) free: u64,
+    capacity: u64,
     margin: u64,
 }
 
 impl Room {
     /// For a disk that does not tell its size.
-    const UNLIMITED: Self = Self { free: u64::MAX, margin: 0 };
+    const UNLIMITED: Self = Self { free: u64::MAX, capacity: u64::MAX, margin: 0 };
 
     fn of(space: Space) -> Self {
-        Self { free: space.capacity - space.used, margin: (space.capacity / 32).min(MARGIN_MAX) }
+        Self {
+            free: space.capacity - space.used,
+            capacity: space.capacity,
+            margin: (space.capacity / 32).min(MARGIN_MAX),
+        }
     }
 
     fn reserved(self, need: Need) -> u64 {
         self.margin * need as u64
+    }
+
+    /// What operators should know before writes are refused.
+    pub(crate) fn warning(self) -> Option<String> {
+        let nearly_full =
+            (self.shortfall(Need::Retention) > 0).then(|| format!("nearly full, with {} MiB free", self.free >> 20));
+        let too_small = (self.capacity < CAPACITY_MIN).then(|| {
+            format!(
+                "too small: it has {} MiB, and the log can fill any below {} MiB",
+                self.capacity >> 20,
+                CAPACITY_MIN >> 20
+            )
+        });
+        let all: Vec<String> = nearly_full.into_iter().chain(too_small).collect();
+        (!all.is_empty()).then(|| format!("the disk of --data is {}", all.join(", and ")))
     }
 
     /// How much would have to be freed.

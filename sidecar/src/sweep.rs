@@ -27,6 +27,9 @@ const REOPEN: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_
 const COMPACTION_PAUSE_FACTOR: u32 = 10;
 
 pub(crate) async fn run(shared: Arc<Shared>) {
+    if let Some(why) = shared.store.disk.room().warning() {
+        tracing::warn!("{why}");
+    }
     shared.spawn(compact(Arc::clone(&shared)));
     let mut sweeper = Sweeper::default();
     let mut ticks = interval_at(Instant::now() + INTERVAL, INTERVAL);
@@ -45,8 +48,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
         let room = shared.store.disk.room();
         report(&shared, swept.and_then(|()| room.check(Need::Serving, 0)).err());
-        if room.shortfall(Need::Retention) > 0 {
-            let why = format!("the disk of --data is nearly full, with {} MiB free", room.free >> 20);
+        if let Some(why) = room.warning() {
             shared.findings.note("", &shared.name, Kind::Disk, why);
         } else {
             shared.findings.clear("", &shared.name, Kind::Disk);

@@ -89,6 +89,25 @@ fn writes_of_three_times_the_disk_all_succeed() {
 }
 
 #[test]
+fn a_disk_that_the_journal_can_fill_is_reported_until_it_is_enlarged() {
+    in_mount_namespace(async {
+        let cluster = cluster_on(127).await;
+        let text = "too small: it has 127 MiB, and the log can fill any below 128 MiB";
+        until("it is reported", async || reports(&cluster, 0, text)).await;
+        let disk = cluster.nodes[0].directory.path();
+        assert!(
+            process::Command::new("mount")
+                .args(["-o", "remount,size=128m", "none"])
+                .arg(disk)
+                .status()
+                .unwrap()
+                .success()
+        );
+        until("the report ends", async || !reports(&cluster, 0, "too small")).await;
+    });
+}
+
+#[test]
 fn small_entries_give_their_space_back_when_the_service_needs_it() {
     in_mount_namespace(async {
         let cluster = cluster_on(32).await;
