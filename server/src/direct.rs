@@ -2,7 +2,7 @@
 
 use crate::{
     facts::{DAY, Facts, NodeFacts, Timed, outdated_servers},
-    model::{Answer, FullOverview, Overview, Source, VERSION},
+    model::{Answer, FullOverview, Level, Overview, Problem, Source, VERSION},
     overview,
 };
 use quorate::{
@@ -11,6 +11,9 @@ use quorate::{
     store::{OperationSearch, Store},
 };
 use std::time::{Duration, Instant};
+
+const UNSEEN: &str =
+    "This is the database's view: it lacks what sidecars report, and the stalls of routers that cannot reach it.";
 
 /// Reads everything that the database knows. Writes nothing. Verdicts count only votes of live supervisors.
 pub async fn read(config: &Config) -> Result<Answer<Overview>, Error> {
@@ -42,6 +45,11 @@ async fn read_from(store: &dyn Store, config: &Config) -> Result<Answer<FullOver
         let verdict = counted.verdict(settings.policy);
         NodeFacts { address: of.address.clone(), verdict, since: None, local: None, penalty: Duration::ZERO, node }
     });
+    let mut stalls = Vec::new();
+    if let Some(operations) = store.operation_store() {
+        stalls.extend(operations.router_stalls().await?.into_values().flatten());
+        stalls.sort_by_key(|stall| std::cmp::Reverse(stall.age));
+    }
     let state = Facts {
         name: "(none)".to_owned(),
         nodes: nodes.collect(),
@@ -60,9 +68,11 @@ async fn read_from(store: &dyn Store, config: &Config) -> Result<Answer<FullOver
         database_latency: Some(latency),
         outdated_servers: outdated_servers(store.outdated_servers()),
         failover: config.failover.enabled,
+        stalls,
         ..Facts::default()
     };
-    let built = overview::build(&state);
+    let mut built = overview::build(&state);
+    built.data.overview.status.problems.push(Problem { level: Level::Ok, text: UNSEEN.to_owned(), command: None });
     Ok(Answer { v: VERSION, from: built.from, source: Source::Database, age_ms: 0, data: built.data })
 }
 

@@ -130,13 +130,16 @@ impl Doubts {
 
 impl Engine {
     /// For the sidecar's report.
-    pub(crate) fn details(&self) -> Details {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn details(&self) -> Details {
         let mut details = Details::own();
         let log_bytes = self.shared.store.entry_bytes();
         details.log_bytes = Some(log_bytes);
         details.log_limit_bytes =
             Some(self.shared.store.disk.room().log_target(log_bytes).min(self.shared.options.log_bytes_max));
         details.stalls = self.shared.repositories.stalls(self.shared.now(), &self.shared.name);
+        details.slow_work = self.shared.repositories.slow_work();
         details.slow_writes = self.shared.slow_writes.recent();
 
         let table = self.shared.doubts.table();

@@ -1,12 +1,15 @@
-//! Finds the repositories whose calls make no progress.
+//! Finds the repositories whose calls or other work make no progress.
 //!
 //! A repository's task only records good news, and reports judge its age. So a task that is stuck is reported, too, and a stall lasts
 //! until its cause has ended, whether or not its callers have given up.
 
-use crate::protocol::{Awaited, Wait};
+use crate::{
+    protocol::{Awaited, Wait},
+    snapshot::attempts::Attempt,
+};
 use quorate::rules::{
     ids::{RepositoryId, Storage},
-    inspection::Stall,
+    inspection::{SlowWork, Stall},
     time::Timestamp,
 };
 use std::{
@@ -30,6 +33,28 @@ struct State {
     /// Since when the task has had work without finishing a step.
     busy_since: Option<Timestamp>,
     wait: Option<Wait>,
+    activity: Option<Activity>,
+}
+
+/// What a repository is busy with, whether or not a call waits for it. The texts are those of [`SlowWork`].
+#[derive(Clone)]
+pub(crate) enum Activity {
+    Service {
+        work: &'static str,
+        began: Instant,
+    },
+    CatchUp {
+        awaited: &'static str,
+        progress_at: Instant,
+    },
+    /// Its transfer records the progress, without waking the task.
+    Snapshot(Attempt),
+}
+
+impl Activity {
+    pub(crate) fn in_service(work: &'static str) -> Self {
+        Self::Service { work, began: Instant::now() }
+    }
 }
 
 impl Progress {
@@ -60,6 +85,24 @@ impl Progress {
         }
         state.wait = wait;
         state.busy_since = None;
+    }
+
+    pub(crate) fn set_activity(&self, activity: Option<Activity>) {
+        self.state().activity = activity;
+    }
+
+    pub(crate) fn slow_work(&self, path: &str) -> Option<SlowWork> {
+        let (work, awaited, age) = match self.state().activity.as_ref()? {
+            Activity::Service { work, began } => (*work, "the service", began.elapsed()),
+            Activity::CatchUp { awaited, progress_at } => ("catch-up", *awaited, progress_at.elapsed()),
+            Activity::Snapshot(attempt) => ("catch-up", attempt.awaited(), attempt.quiet_for()),
+        };
+        (age >= Stall::AFTER).then(|| SlowWork {
+            path: path.to_owned(),
+            work: work.to_owned(),
+            awaited: awaited.to_owned(),
+            age,
+        })
     }
 
     pub(crate) fn stall(&self, now: Timestamp, path: &str, node: &Storage) -> Option<Stall> {

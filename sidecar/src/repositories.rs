@@ -6,7 +6,11 @@ use crate::{
     mailbox::Mailbox,
     protocol::{Input, Members, Round, Suspended},
 };
-use quorate::rules::{ids::Storage, inspection::Stall, time::Timestamp};
+use quorate::rules::{
+    ids::Storage,
+    inspection::{SlowWork, Stall},
+    time::Timestamp,
+};
 use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -79,6 +83,14 @@ impl Repositories {
             self.table().active.iter().filter_map(|(path, mailbox)| mailbox.progress.stall(now, path, node)).collect();
         Stall::keep_oldest(&mut stalls);
         stalls
+    }
+
+    pub(crate) fn slow_work(&self) -> Vec<SlowWork> {
+        let mut all: Vec<_> =
+            self.table().active.iter().filter_map(|(path, mailbox)| mailbox.progress.slow_work(path)).collect();
+        all.sort_by(|one, other| other.age.cmp(&one.age).then_with(|| one.path.cmp(&other.path)));
+        all.truncate(SlowWork::LISTED_MAX);
+        all
     }
 
     pub(crate) fn forget_idle(&self) {

@@ -7,7 +7,7 @@ use crate::{
     model::{self, Acknowledged, Acknowledgement, Lookup, Source, UpToDateReplica},
     overview::{
         sidecars::{doubts, findings, sentence},
-        stalls,
+        stalls::{self, first_import_advice, slow_sentence, slow_work},
     },
     refusal::Refusal,
     target,
@@ -179,7 +179,11 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
         let reports = supervisor.sidecar_reports();
         let found = findings(&reports).filter(|(node, found)| node.virtual_storage == *of && found.path == path);
         let details = supervisor.sidecar_details();
-        let sentences = found.map(|(_, found)| sentence(found)).chain(doubts(&snapshot.facts, &details));
+        let slow = slow_work(&details).filter(|(node, slow)| node.virtual_storage == *of && slow.path == path);
+        let sentences = found
+            .map(|(_, found)| sentence(found))
+            .chain(slow.map(slow_sentence))
+            .chain(doubts(&snapshot.facts, &details));
         let sidecars = supervisor.has_sidecars(of).then(|| sentences.collect());
         let (state, voter) = (supervisor.repository_state(&snapshot.facts).await, supervisor.voter());
         let mut explained =
@@ -189,6 +193,7 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
                 supervisor.stalls().await.iter().find(|stall| stall.repository == Some(snapshot.facts.repository))
         {
             explained.explanation.headline += &format!(" {}", stalls::sentence(stall));
+            explained.explanation.fixes.extend(first_import_advice(&snapshot.facts, &reports));
         }
         Ok(explained)
     });

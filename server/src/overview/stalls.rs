@@ -1,12 +1,26 @@
-//! The repositories whose calls wait or fail inside quorate.
+//! The repositories whose calls wait or fail inside quorate, and the work of sidecars that shows no progress.
 
 use super::problem::{LISTED_MAX, problem};
 use crate::{
+    facts::{Facts, Reports},
     model::{Level, Problem},
     words::{duration, millis, quoted},
 };
-use quorate::rules::{ids::RepositoryId, inspection::Stall};
-use std::collections::BTreeSet;
+use quorate::rules::{
+    election::ElectionFacts,
+    epoch::Generation,
+    ids::{NodeId, RepositoryId},
+    inspection::{SlowWork, Stall},
+    sidecar::{Condition, Details},
+};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// Work that shows no progress for longer is worth a warning.
+const SLOW_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) fn sentence(Stall { path, observer, step, age, .. }: &Stall) -> String {
     format!("Calls to {path} are stalled for {}: at {observer} they {step}.", duration(millis(*age)))
@@ -23,4 +37,49 @@ pub(super) fn problems(stalls: &[Stall]) -> Vec<Problem> {
     let describe =
         |stall: &Stall| problem(Level::Critical, sentence(stall), format!("quorate explain {}", quoted(&stall.path)));
     distinct.take(LISTED_MAX).map(describe).collect()
+}
+
+/// Each with its node.
+pub(crate) fn slow_work(details: &BTreeMap<NodeId, Details>) -> impl Iterator<Item = (&NodeId, &SlowWork)> {
+    details.iter().flat_map(|(node, details)| details.slow_work.iter().map(move |slow| (node, slow)))
+}
+
+pub(crate) fn slow_sentence((node, SlowWork { path, work, awaited, age }): (&NodeId, &SlowWork)) -> String {
+    format!("The {work} of {path} on {} has waited {} for {awaited}.", node.storage, duration(millis(*age)))
+}
+
+pub(super) fn slow_problems(facts: &Facts) -> impl Iterator<Item = Problem> {
+    let mut all: Vec<_> = slow_work(&facts.sidecar_details).collect();
+    all.sort_by_key(|(_, slow)| Reverse(slow.age));
+    all.into_iter().take(LISTED_MAX).map(|(node, slow)| {
+        let level = if slow.age < SLOW_MAX { Level::Ok } else { Level::Warning };
+        problem(level, slow_sentence((node, slow)), format!("quorate explain {}", quoted(&slow.path)))
+    })
+}
+
+/// How to get writes served while a repository that was added with several replicas waits for their first imports.
+pub(crate) fn first_import_advice(facts: &ElectionFacts, reports: &Reports) -> Option<String> {
+    let primary = facts.primary.as_ref()?;
+    let others = facts.up_to_date().into_iter().filter(|storage| storage != primary);
+    let is_importing = others
+        .filter_map(|storage| reports.get(&NodeId::new(facts.virtual_storage.clone(), storage))?.as_ref().ok())
+        .flat_map(|report| &report.findings)
+        .any(|found| {
+            matches!(found.condition, Condition::Importing { .. }) && found.path == facts.relative_path.as_str()
+        });
+    // The first confirmation raises the generation, so no acknowledged write is at stake.
+    if !is_importing || facts.generation != Some(Generation(0)) {
+        return None;
+    }
+    let repository = format!(
+        "{} --virtual-storage {}",
+        quoted(facts.relative_path.as_str()),
+        quoted(facts.virtual_storage.as_str())
+    );
+    Some(format!(
+        "Wait for the first imports, or accept writes on {primary} alone meanwhile: \
+         quorate repo remove {repository} --expect {} && quorate repo add {repository} --replica {}",
+        facts.epoch?,
+        quoted(primary.as_str())
+    ))
 }

@@ -9,9 +9,10 @@ use quorate::{
         election::StorageAttributes,
         health,
         ids::NodeId,
-        inspection::{RepositoryState, StateCount},
+        inspection::{RepositoryState, SlowWork, StateCount},
         quorum::WriteQuorum,
         settings::{Profile, Settings},
+        sidecar::Details,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -175,4 +176,39 @@ fn a_brief_overview_has_the_load_of_each_node_that_it_shows() {
     let shown: BTreeSet<_> = brief.overview.nodes.into_iter().map(|node| node.storage).collect();
     assert!(shown.contains("last"));
     assert_eq!(brief.placement.unwrap().nodes.into_iter().map(|load| load.storage).collect::<BTreeSet<_>>(), shown);
+}
+
+#[test]
+fn a_drain_that_was_read_long_ago_is_shown_with_its_age_and_not_beyond_its_end() {
+    let id = node("g2", health::Verdict::Healthy).node;
+    let mut value = ClusterStatus::default();
+    value.storages.insert(id.clone(), StorageAttributes { draining: true, ..StorageAttributes::default() });
+    value.maintenance.drains.insert(id, Duration::from_secs(50));
+    for (seconds, expected) in [
+        (4, Some("g2 is draining for another 46s.")),
+        (20, Some("g2 is draining for another 30s. That was 20s ago.")),
+        (50, None),
+    ] {
+        let cluster = Some(Timed { value: value.clone(), age: Duration::from_secs(seconds) });
+        let problems = build(&Facts { cluster, ..facts(Vec::new()) }).data.overview.status.problems;
+        assert_eq!(problems.iter().map(|problem| &*problem.text).find(|text| text.contains("draining")), expected);
+    }
+}
+
+#[test]
+fn slow_work_is_a_note_and_after_a_minute_a_warning() {
+    for (seconds, level) in [(2, Level::Ok), (600, Level::Warning)] {
+        let age = Duration::from_secs(seconds);
+        let mut details = Details::own();
+        details.slow_work.push(SlowWork {
+            path: "a".into(),
+            work: "export".into(),
+            awaited: "the service".into(),
+            age,
+        });
+        let sidecar_details = [(node("g2", health::Verdict::Healthy).node, details)].into();
+        let problems = build(&Facts { sidecar_details, ..facts(Vec::new()) }).data.overview.status.problems;
+        let shown = problems.iter().find(|problem| problem.text.starts_with("The export of a on g2 has waited"));
+        assert_eq!(shown.unwrap().level, level);
+    }
 }

@@ -2,8 +2,10 @@
 
 use crate::{
     daily::answered,
-    process::{Node, Program, ask},
+    process::{Cluster, Node, PROGRAM, Program, ask, run, until},
+    sidecars::Client,
 };
+use quorate_blobs::proto::{Blob, blobs_client::BlobsClient};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -73,4 +75,46 @@ fn praefects_list_is_recorded_on_the_authoritative_storage_and_each_format_of_re
         let (code, said) = two.import(&two.list(format), &[]);
         assert!(code == 0 && said.starts_with("0 repositories were recorded. 3 were recorded already.\n"), "{said}");
     }
+}
+
+#[test]
+fn a_repository_that_was_added_on_all_sidecars_is_reported_with_commands_that_let_it_take_writes() {
+    // No import ends while this file exists.
+    let hold = tempfile::NamedTempFile::new().unwrap();
+    let import = format!("--import=sh -c 'while test -e {}; do sleep 0.2; done'", hold.path().display());
+    let service = ["--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"];
+    let cluster = Cluster::start_with(&[&["--export=echo data", &import, "--remove=true"], &service[..]].concat());
+    let change = |command: &str| {
+        let words: Vec<_> =
+            command.split_whitespace().skip(1).chain(["--yes", "--reason=test", "--timeout=60"]).collect();
+        let (code, said, errors) = cluster.ask(&words);
+        assert_eq!(code, 0, "{command}: {said}{errors}");
+    };
+    change("quorate repo add old --replica g1 --replica g2 --replica g3");
+
+    let caller = tokio::runtime::Runtime::new().unwrap();
+    let mut blobs = caller.block_on(BlobsClient::connect(format!("http://127.0.0.1:{}", cluster.port + 10))).unwrap();
+    caller.spawn(async move {
+        loop {
+            let mut request = tonic::Request::new(Blob { key: "waits".to_owned(), data: b"data".into() });
+            request.metadata_mut().insert("quorate-path", "old".parse().unwrap());
+            _ = blobs.put(request).await;
+        }
+    });
+    let file = cluster.folder().join("s1.toml");
+    until("the database shows the stall", || {
+        let said = run(&["status", "--direct", file.to_str().unwrap()]).1;
+        said.contains("Calls to old are stalled") && said.contains("lacks what sidecars report")
+    });
+    let mut explained = String::new();
+    until("the step and the commands are shown", || {
+        explained = cluster.ask(&["explain", "old"]).1;
+        explained.contains("for the service's import") && explained.contains("meanwhile: ")
+    });
+    drop(caller);
+
+    let commands = explained.lines().find_map(|line| line.split_once("meanwhile: ")).unwrap().1;
+    commands.split("&&").for_each(change);
+    Client::of(&cluster, 1).put("key", &[("quorate-path", "old")]).unwrap();
+    drop(hold);
 }

@@ -6,10 +6,11 @@ use crate::{
     engine::Error,
     findings::Kind,
     payload::Payload,
+    progress::Activity,
     protocol::{Call, CallId, Claim, Event, Input, Replica, State},
     snapshot::attempts::{Attempt, Failure},
 };
-use quorate::rules::sidecar::Condition;
+use quorate::rules::{inspection::Stall, sidecar::Condition};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -23,7 +24,7 @@ const DELIVERED_WITHIN: Duration = Duration::from_secs(600);
 const PROGRESS_WITHIN: Duration = Duration::from_secs(40);
 /// A snapshot that fails after so long ends the order, even if it is the first.
 const RETRIES_WITHIN: Duration = Duration::from_secs(5);
-/// A snapshot without data for so long is reported.
+/// How long a snapshot may show no progress, beyond `export_timeout`.
 const QUIET_MAX: Duration = Duration::from_secs(60);
 const OUTRUN: &str = "the primary has trimmed its log during the import: raise --log-size, or free its disk";
 
@@ -73,6 +74,18 @@ impl Order {
         true
     }
 
+    fn activity(&self) -> Activity {
+        let awaited = match self.heard_at {
+            Some(at) if at.elapsed() < Stall::AFTER => match self.least_lag {
+                0 => "the primary to take it back as a member",
+                _ if self.state.position().is_none() => "its next attempt to get a snapshot",
+                _ => "its replay to gain on the primary",
+            },
+            _ => "a message from the primary",
+        };
+        Activity::CatchUp { awaited, progress_at: self.progress_at }
+    }
+
     fn stall(&self, contact: Contact) -> Option<Failure> {
         let primary = self.claim.primary.as_ref()?;
         let silence = self.heard_at.unwrap_or(self.began).elapsed();
@@ -90,6 +103,18 @@ impl Order {
 }
 
 impl Driver {
+    /// What reports show if it takes long.
+    pub(super) fn activity(&self) -> Option<Activity> {
+        let CatchUp { order, snapshot, .. } = &self.catch_up;
+        match (&self.in_service, snapshot, order) {
+            // Quick writes must not hide a replay that does not gain.
+            (Some(slow @ Activity::Service { began, .. }), ..) if began.elapsed() >= Stall::AFTER => Some(slow.clone()),
+            (_, Some((_, attempt)), _) => Some(Activity::Snapshot(attempt.clone())),
+            (.., Some(order)) => Some(order.activity()),
+            (in_service, None, None) => in_service.clone(),
+        }
+    }
+
     /// Before the replica gets this event.
     pub(super) fn observe_catch_up(&mut self, event: &Event<Payload>, state: State) {
         let (from, confirmed) = match event {
@@ -124,9 +149,6 @@ impl Driver {
         let shared = &self.shared;
         let quiet = self.catch_up.snapshot.as_ref().map(|(_, attempt)| attempt.quiet_for());
         let no_data = |quiet: Duration| format!("its snapshot has made no visible progress for {} s", quiet.as_secs());
-        if let Some(quiet) = quiet.filter(|quiet| *quiet >= QUIET_MAX) {
-            shared.findings.set(&self.path, &shared.name, Condition::Failing(no_data(quiet)));
-        }
 
         let Some(order) = &mut self.catch_up.order else { return };
         let Some(caller) = self.callers.get(&order.call) else { return self.catch_up.order = None };

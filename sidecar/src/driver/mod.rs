@@ -10,6 +10,7 @@ use crate::{
     log::Log,
     mailbox::{Event, Mailbox, Notice, random},
     payload::Payload,
+    progress::Activity,
     protocol::{
         self, Action, Call, CallId, Context, Doubt, Durable, Effect, Extent, Input, Lag, Message, Replica, Request,
         RequestKind, Route, Standing, Suspended,
@@ -63,6 +64,8 @@ struct Driver {
     own_links: HashMap<(Storage, bool), Link>,
     /// What the service is doing.
     work: JoinSet<protocol::Event<Payload>>,
+    /// The same for reports. Imports are followed by `catch_up`.
+    in_service: Option<Activity>,
     fetches: JoinSet<()>,
 }
 
@@ -88,6 +91,7 @@ pub(crate) async fn run(
         catch_up: catch_up::CatchUp::default(),
         own_links: HashMap::new(),
         work: JoinSet::new(),
+        in_service: None,
         fetches: JoinSet::new(),
     };
     let served = AssertUnwindSafe(driver.serve(suspended, &mut events)).catch_unwind().await;
@@ -135,10 +139,14 @@ impl Driver {
             }
             let now = self.shared.now();
             self.mailbox.progress.end_step(now, replica.wait(now));
+            self.mailbox.progress.set_activity(self.activity());
             let next = async {
                 tokio::select! {
                     biased;
-                    Some(done) = self.work.join_next() => done.map(|done| Some(Event::Done(done))),
+                    Some(done) = self.work.join_next() => {
+                        self.in_service = None;
+                        done.map(|done| Some(Event::Done(done)))
+                    }
                     event = events.recv() => Ok(event),
                 }
             };
@@ -322,7 +330,9 @@ impl Driver {
             Effect::Execute { request, .. } => {
                 let execution =
                     replica.execution().ok_or_else(|| io::Error::other("the protocol executes no entry"))?;
-                if request.method == service::VERIFY {
+                let is_digest = request.method == service::VERIFY;
+                self.in_service = Some(Activity::in_service(if is_digest { "digest" } else { "write" }));
+                if is_digest {
                     // A crash during a digest leaves no doubt.
                     self.log.set_intent(false).await?;
                 }
@@ -345,6 +355,7 @@ impl Driver {
             Effect::Done(call) => self.finish(call, Ok(Notice::Proceed)),
             Effect::Refuse(call, why) => self.finish(call, Err(Error::Refused(why))),
             Effect::Export(call, header) => {
+                self.in_service = Some(Activity::in_service("export"));
                 let (pause, ended) = oneshot::channel();
                 self.work.spawn(ended.map(move |_| Input::ExportFixed(call).into()));
                 self.finish(
@@ -385,6 +396,7 @@ impl Driver {
                 self.work.spawn(async move { snapshot::import(&shared, &path, ticket, *stream, replaced).await });
             }
             Effect::Remove => {
+                self.in_service = Some(Activity::in_service("deletion"));
                 self.log.head.left_over = None;
                 self.log.alone(|store, path, head| store.purge(path, head)).await?;
                 self.work.spawn(async move {

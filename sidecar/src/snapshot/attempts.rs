@@ -98,7 +98,9 @@ impl Attempts {
 }
 
 struct Progress {
-    /// When data has last arrived.
+    /// What the transfer waits for, in words for operators.
+    awaited: &'static str,
+    /// When that wait has begun.
     at: Instant,
     /// How long the primary's writes have paused for this snapshot, at most.
     paused: Duration,
@@ -113,7 +115,9 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     pub(crate) fn new(epoch: Epoch) -> Self {
-        Self { epoch, progress: Arc::new(Mutex::new(Progress { at: Instant::now(), paused: Duration::ZERO })) }
+        let progress =
+            Progress { awaited: "its turn among the node's imports", at: Instant::now(), paused: Duration::ZERO };
+        Self { epoch, progress: Arc::new(Mutex::new(progress)) }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -124,11 +128,18 @@ impl Attempt {
         self.progress().paused = paused;
     }
 
-    pub(super) fn note_progress(&self) {
-        self.progress().at = Instant::now();
+    /// The transfer has made progress, and now waits for this.
+    pub(super) fn advance(&self, awaited: &'static str) {
+        let mut progress = self.progress();
+        progress.awaited = awaited;
+        progress.at = Instant::now();
     }
 
-    /// The time since data has arrived.
+    pub(crate) fn awaited(&self) -> &'static str {
+        self.progress().awaited
+    }
+
+    /// The time without progress.
     pub(crate) fn quiet_for(&self) -> Duration {
         self.progress().at.elapsed()
     }

@@ -35,6 +35,8 @@ const VERSION_1_HEAD_WITHIN: Duration = Duration::from_secs(60);
 pub(crate) const TRANSFERS_MAX: usize = 32;
 /// The number of rows that are read from the store at a time.
 const ROWS: usize = 64;
+/// The step of a transfer whose service takes no more data, or has taken all.
+const IMPORT: &str = "the service's import";
 
 /// The primary's side.
 pub(crate) async fn serve(
@@ -181,17 +183,19 @@ async fn read_head(shared: &Shared, path: &str, claim: Claim, attempt: Attempt) 
     let _turn = Arc::clone(&shared.imports).acquire_owned().await.map_err(io::Error::other)?;
     let primary = claim.primary.clone().ok_or(io::ErrorKind::NotFound)?;
     let hello = Hello::Export { from: shared.name.clone(), path: path.to_owned(), claim, versions: Versions::OWN };
+    attempt.advance("a connection to the primary");
     let mut stream = handshake::open(shared, &primary, &hello).await?;
 
     // A primary of a later version has timeouts of its own, and says that it is still at work.
     let limit = if stream.version == 1 { shared.options.write_timeout + VERSION_1_HEAD_WITHIN } else { Duration::MAX };
+    attempt.advance("the first byte of the primary's export");
     let asked = Instant::now();
     let head = timeout(limit, stream.read_snapshot_head()).await?;
     // After a broken stream the wait may have been the network's.
     if head.as_ref().err().is_none_or(is_of_export) {
         attempt.set_paused(asked.elapsed());
     }
-    attempt.note_progress();
+    attempt.advance("the service to end its earlier work");
     Ok(Fetched { head: head?, stream, _turn, attempt })
 }
 
@@ -217,7 +221,9 @@ pub(crate) async fn import(
     let attempt = fetched.attempt.clone();
     let import = async {
         let Fetched { head, mut stream, _turn, attempt } = fetched;
+        attempt.advance("the primary's request table");
         receive_responses(shared, log, &mut stream).await?;
+        attempt.advance("the service's digest or export of the data that it replaces");
         match replaced {
             Replaced::Uncertain if has_data_of(shared, path, &head).await => {
                 tracing::info!(path, "a replica in doubt has the digest of its primary, and needs no import");
@@ -226,9 +232,10 @@ pub(crate) async fn import(
             Replaced::Outvoted(log) => outvoted::keep(shared, path, log).await,
             Replaced::Uncertain | Replaced::Other => {}
         }
-        receive_data(shared, path, stream, attempt).await?;
+        receive_data(shared, path, stream, attempt.clone()).await?;
 
         let Some(expected) = head.digest else { return Ok(()) };
+        attempt.advance("the service's digest");
         match digests::compute(shared, path, shared.options.write_timeout).await {
             Ok(digest) if digest != expected => {
                 differs = true;
@@ -267,19 +274,21 @@ async fn receive_data(shared: &Arc<Shared>, path: &str, stream: Framed, attempt:
     tracing::info!(path, "an import begins");
     let began = Instant::now();
     let limit = shared.options.import_timeout;
-    let data = stream::try_unfold(stream, move |mut stream| async move {
+    attempt.advance(IMPORT);
+    let data = stream::try_unfold((stream, attempt), move |(mut stream, attempt)| async move {
         if began.elapsed() > limit {
             return Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 format!("it takes longer than {limit:?}; see --import-timeout"),
             ));
         }
+        attempt.advance("more data of the primary's export");
         let chunk = stream.read_snapshot_frame().await.map_err(|error| io::Error::other(source_failure(&error)))?;
-        Ok(chunk.map(|chunk| (chunk.into(), stream)))
+        attempt.advance(IMPORT);
+        Ok(chunk.map(|chunk| (chunk.into(), (stream, attempt))))
     });
     let (of, name, mut bytes) = (Arc::clone(shared), path.to_owned(), 0);
     let progress = move |chunk: &Bytes| {
-        attempt.note_progress();
         bytes += chunk.len() as u64;
         of.findings.set(&name, &of.name, Condition::Importing { bytes });
     };

@@ -98,3 +98,62 @@ async fn the_log_that_an_import_needs_outlasts_the_size_limit() {
     // The busy repository may need an import, too, so their number says nothing.
     assert!(service.positions.lock().unwrap().contains_key("a"), "the second write came by another import");
 }
+
+/// The clock is simulated. Supervisors need the rest of five seconds.
+async fn until_shown(cluster: &Cluster, node: usize, expected: &str) {
+    let shown = || -> String {
+        let all = cluster.engine(node).details().slow_work;
+        all.iter().map(|slow| format!("{}: {}", slow.work, slow.awaited)).collect()
+    };
+    let waited = timeout(Duration::from_secs(3), until(expected, async || shown() == expected)).await;
+    assert!(waited.is_ok(), "{:?} instead of {expected:?}", shown());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_snapshot_is_shown_with_its_step_and_is_neither_a_stall_nor_a_failure() {
+    let cluster = cluster_with(|_| {}).await;
+    let [source, _, target] = cluster.nodes.each_ref().map(|node| &node.service);
+    *source.exports.lock().unwrap() = 0;
+    source.holds_exports.send_replace(true);
+    target.holds_imports.send_replace(true);
+    let engine = cluster.engine(2);
+    engine.command("a", Command::Resync).await.unwrap();
+    let observe = async {
+        until_shown(&cluster, 2, "catch-up: the first byte of the primary's export").await;
+        until_shown(&cluster, 0, "export: the service").await;
+        tokio::time::sleep(Duration::from_secs(90)).await;
+        assert_eq!(cluster.engine(0).details().stalls, []);
+        assert_eq!([0, 2].map(|node| failures(&cluster, node)), ["", ""]);
+
+        source.holds_exports.send_replace(false);
+        until_shown(&cluster, 2, "catch-up: the service's import").await;
+        until_shown(&cluster, 0, "").await;
+        target.holds_imports.send_replace(false);
+    };
+    tokio::join!(engine.command("a", Command::CatchUp(cluster.route("a"))), observe).0.unwrap();
+    until_shown(&cluster, 2, "").await;
+    assert_eq!(*source.exports.lock().unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_catch_up_from_a_silent_primary_is_shown_before_it_ends() {
+    let cluster = cluster_with(|_| {}).await;
+    *cluster.nodes[0].unread.lock().unwrap() = Some(Vec::new());
+    cluster.kill(0);
+    cluster.kill(2);
+    cluster.restart(2).await;
+    tokio::join!(failed_catch_up(&cluster), until_shown(&cluster, 2, "catch-up: a message from the primary"));
+    until_shown(&cluster, 2, "").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_write_that_hangs_is_shown_until_it_ends() {
+    let cluster = cluster_with(|_| {}).await;
+    let holds = &cluster.nodes[0].service.holds_responses;
+    holds.send_replace(true);
+    tokio::join!(cluster.append("a", "second"), async {
+        until_shown(&cluster, 0, "write: the service").await;
+        holds.send_replace(false);
+    });
+    until_shown(&cluster, 0, "").await;
+}

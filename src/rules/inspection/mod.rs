@@ -20,5 +20,5 @@ pub use totals::{AccessCounts, Impact, PlannedStop, StateCount};
 #[doc(hidden)]
 pub use {
     index::Note,
-    stalls::{Stall, UnservedCalls},
+    stalls::{SlowWork, Stall, UnservedCalls},
 };

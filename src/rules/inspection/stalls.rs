@@ -39,6 +39,24 @@ impl Stall {
     }
 }
 
+/// Work of a sidecar that has shown no progress for [`Stall::AFTER`]. It may just take long, and need not hold any call up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowWork {
+    /// The repository's path.
+    pub path: String,
+    /// As in `catch-up`.
+    pub work: String,
+    /// As in `the primary's export`.
+    pub awaited: String,
+    /// The time without progress.
+    pub age: Duration,
+}
+
+impl SlowWork {
+    /// Maximum number in the report of one sidecar.
+    pub const LISTED_MAX: usize = 100;
+}
+
 /// The repositories whose latest calls a router has not served.
 #[derive(Debug, Default)]
 pub struct UnservedCalls(BTreeMap<Target, Streak>);

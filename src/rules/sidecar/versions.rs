@@ -4,7 +4,11 @@
 //! fields and fails on unknown messages, so a peer gets a later message only after it has announced that version.
 
 use super::{Check, Doubts, FromSidecar, Hello, Holding, HoldingsQuery, Report, Roster, Stamp, ToSidecar};
-use crate::rules::{epoch::Epoch, ids::RepositoryId, inspection::Stall};
+use crate::rules::{
+    epoch::Epoch,
+    ids::RepositoryId,
+    inspection::{SlowWork, Stall},
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -142,6 +146,9 @@ pub struct Details {
     /// The repositories whose calls make no progress in it.
     #[doc(hidden)]
     pub stalls: Vec<Stall>,
+    /// Its catch-ups and calls to the service that show no progress, the oldest first.
+    #[doc(hidden)]
+    pub slow_work: Vec<SlowWork>,
     /// The repositories of the slow writes that it has taken in.
     #[doc(hidden)]
     pub slow_writes: BTreeSet<RepositoryId>,
@@ -164,6 +171,7 @@ impl Default for Details {
             log_bytes: None,
             log_limit_bytes: None,
             stalls: Vec::new(),
+            slow_work: Vec::new(),
             slow_writes: BTreeSet::new(),
             instance: None,
             stamp: None,
