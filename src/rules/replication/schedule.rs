@@ -25,8 +25,8 @@ const FUTILE: u32 = 29;
 /// Delay of a claim after a transfer while others run, so that short ones are replaced together.
 #[cfg(feature = "runtime")]
 const GATHER: Duration = Duration::from_millis(10);
-/// Minimum time between two scans of a virtual storage that changes caused.
-const SCAN_INTERVAL: Duration = Duration::from_secs(60);
+/// Shortest and longest pause between two scans of a virtual storage that changes caused.
+const SCAN_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 /// Other queries go first unless a changed repository has waited this long.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Shortest and longest pause between two batches of a scan.
@@ -76,8 +76,12 @@ struct WholeScan {
     after: Option<RepositoryId>,
     /// Whether it must be repeated, because repositories that it has passed may have changed.
     repeat: bool,
-    /// When the last one ended.
-    ended: Option<Timestamp>,
+    /// The time that its batches have taken so far.
+    spent: Duration,
+    /// The time that all batches of the last one took.
+    last_cost: Option<Duration>,
+    /// Changes cause no scan before this time.
+    rests_until: Option<Timestamp>,
 }
 
 /// The pending queries of one supervisor.
@@ -153,8 +157,7 @@ impl ReplicationSchedule {
     /// Schedules a scan of a virtual storage after an unknown number of its repositories changed.
     pub fn many_changed(&mut self, now: Timestamp, of: &VirtualStorage) {
         if let Some(scan) = self.virtual_storages.get_mut(of) {
-            let allowed = scan.ended.map_or(now, |ended| ended.after(SCAN_INTERVAL));
-            scan.request(allowed.max(now.after(BURST)));
+            scan.request(scan.rests_until.unwrap_or(now).max(now.after(BURST)));
         }
     }
 
@@ -249,26 +252,29 @@ impl ReplicationSchedule {
     pub fn scanned(&mut self, now: Timestamp, scan: &Scan, queued: u64, until: Option<RepositoryId>, took: Duration) {
         self.retry.reset();
         if let Some(whole) = self.virtual_storages.get_mut(&scan.virtual_storage).filter(|_| scan.only.is_none()) {
-            match until {
-                Some(_) => {
-                    (whole.after, whole.due) = (until, Some(now.after(took.clamp(BATCH_PAUSE.0, BATCH_PAUSE.1))))
-                }
-                None => {
-                    let repeat = std::mem::take(&mut whole.repeat).then(|| now.after(SCAN_INTERVAL));
-                    *whole = WholeScan { due: repeat, ended: Some(now), ..WholeScan::default() };
-                }
-            }
+            whole.end_batch(now, until, took);
         }
         let has_backlog = scan.only.is_some() && self.repositories.len() > BACKLOG.0;
         if has_backlog {
             let factor = if queued == 0 { FUTILE } else { BACKLOG.1 };
             self.rest = now.after(took.saturating_mul(factor).min(BATCH_PAUSE.1));
+            self.merge_backlog(now, &scan.virtual_storage, took);
         }
         // Another supervisor may have queued replicas first, so there may be some even if this scan added none.
         if queued == 0 && has_backlog {
             self.claim_by(now.after(BURST));
         } else if queued > 0 || until.is_none() {
             self.claims_possible(now);
+        }
+    }
+
+    /// Replaces the waiting scans of single repositories with one of all, if that is cheaper. Otherwise a replica that falls behind
+    /// just after a large import would wait for minutes.
+    fn merge_backlog(&mut self, now: Timestamp, of: &VirtualStorage, cost_of_one: Duration) {
+        let waiting = self.repositories.keys().filter(|(other, _)| other == of).map(|_| cost_of_one).sum();
+        if self.virtual_storages.get(of).and_then(|whole| whole.last_cost).is_some_and(|cost| cost < waiting) {
+            self.repositories.retain(|(other, _), _| other != of);
+            self.many_changed(now, of);
         }
     }
 
@@ -312,6 +318,20 @@ impl ReplicationSchedule {
 }
 
 impl WholeScan {
+    /// `until` is `None` after the last batch.
+    fn end_batch(&mut self, now: Timestamp, until: Option<RepositoryId>, took: Duration) {
+        self.spent = self.spent.saturating_add(took);
+        if until.is_some() {
+            self.after = until;
+            self.due = Some(now.after(took.clamp(BATCH_PAUSE.0, BATCH_PAUSE.1)));
+            return;
+        }
+
+        let rests_until = Some(now.after(self.spent.saturating_mul(FUTILE).clamp(SCAN_PAUSE.0, SCAN_PAUSE.1)));
+        let due = rests_until.filter(|_| self.repeat);
+        *self = Self { due, rests_until, last_cost: Some(self.spent), ..Self::default() };
+    }
+
     /// Requests a complete scan, not before `due`.
     fn request(&mut self, due: Timestamp) {
         if self.after.is_some() {

@@ -1,6 +1,8 @@
 use super::*;
 
 const QUICK: Duration = Duration::from_millis(1);
+/// The scan of a large virtual storage.
+const SLOW: Duration = Duration::from_secs(10);
 
 fn at(ms: u64) -> Timestamp {
     Timestamp(Duration::from_millis(ms))
@@ -27,10 +29,14 @@ impl ReplicationSchedule {
 
 /// A schedule at rest: the first scan found nothing, and the queue is empty.
 fn resting() -> ReplicationSchedule {
+    resting_after_a_scan_of(SLOW)
+}
+
+fn resting_after_a_scan_of(took: Duration) -> ReplicationSchedule {
     let mut schedule = ReplicationSchedule::new(ReplicationOptions::default(), at(0));
     schedule.observe(at(0), &[vs()].into(), 0);
     assert_eq!(schedule.at(0), Next::Scan(whole(START)));
-    schedule.scanned(at(0), &whole(START), 0, None, QUICK);
+    schedule.scanned(at(0), &whole(START), 0, None, took);
     assert_eq!(schedule.at(0), Next::Claim(8));
     schedule.claimed(at(0), 0);
     assert_eq!(schedule.at(1_000), Next::Count);
@@ -83,11 +89,27 @@ fn many_changes_cause_one_scan_of_the_virtual_storage_a_minute() {
     assert_eq!(schedule.at(2_000), Next::At(at(60_000)), "the last scan ended at 0");
     assert_eq!(schedule.at(60_000), Next::Scan(whole(START)));
     schedule.everything_changed(at(60_001));
-    schedule.scanned(at(60_002), &whole(START), 0, None, QUICK);
+    schedule.scanned(at(60_002), &whole(START), 0, None, SLOW);
     assert_eq!(schedule.at(60_002), Next::Claim(8));
     schedule.claimed(at(60_002), 0);
     assert_eq!(schedule.at(61_002), Next::Count);
     assert_eq!(schedule.at(61_002), Next::At(at(120_002)), "changes during the scan cause another one");
+}
+
+#[test]
+fn a_change_after_an_import_into_a_small_virtual_storage_is_scanned_within_seconds() {
+    for imported in [900, REPOSITORIES_MAX] {
+        let mut schedule = resting_after_a_scan_of(Duration::from_millis(100));
+        (0..imported).for_each(|number| schedule.repository_changed(at(2_000), &vs(), &path(number)));
+        schedule.repository_changed(at(2_001), &vs(), &path(imported));
+
+        let found_at = (2_001..100_000).find(|ms| {
+            let Next::Scan(scan) = schedule.at(*ms) else { return false };
+            schedule.scanned(at(*ms), &scan, 0, None, QUICK);
+            scan == whole(START) || scan == single(imported)
+        });
+        assert!(found_at.is_some_and(|ms| ms < 4_000), "{imported} imported: {found_at:?}");
+    }
 }
 
 #[test]
