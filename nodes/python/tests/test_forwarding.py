@@ -60,7 +60,9 @@ def test_a_replica_that_is_as_slow_as_the_primary_is_waited_for(nodes: tuple[Ser
     assert g1.put(OF, "slow", to(g1, g2, copies=1), timeout=30) == ["g1", "g2"]
 
 
-def test_a_message_of_100_mb_reaches_the_replica_and_is_copied(start: Start) -> None:
+def test_a_message_of_100_mb_reaches_the_replica_and_is_copied(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    # All nodes share one interpreter here. On a busy machine its copies of the message delay their pings for seconds.
+    monkeypatch.setattr("quorate_node.forwarding.SILENT_AFTER", 60.0)
     g1, g2, g3 = start("g1"), start("g2"), start("g3")
     data = bytes(range(250)) * 400_000
     assert g1.put(OF, "large", to(g1, g2, copies=2), data, timeout=120) == ["g1", "g2"]
