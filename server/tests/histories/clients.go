@@ -57,6 +57,7 @@ type op struct {
 	padding  int
 	abandon  bool
 	reply    reply
+	isCutOff bool // a read stream that has lost its primary after its first message
 }
 
 func (o *op) isWrite() bool    { return len(o.Values) > 0 }
@@ -108,6 +109,7 @@ func (o *op) attempt(ctx context.Context, conn *grpc.ClientConn, limit time.Dura
 	replies, err := o.exchange(ctx, conn)
 	s, wasUnknown := status.Convert(err), o.Outcome == unknown
 	o.Outcome, o.Reason, o.Error = unknown, s.Code().String(), s.Message()
+	o.isCutOff = o.Method == list && len(replies) > 0 && s.Code() == codes.Unavailable
 	found, isMismatch := strings.CutPrefix(s.Message(), mismatch)
 	switch {
 	case o.abandon:

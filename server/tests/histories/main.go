@@ -35,23 +35,23 @@ func say(at time.Duration, format string, values ...any) {
 	log.Println(clock(at), fmt.Sprintf(format, values...))
 }
 
-// must ends a run that cannot go on.
+// must ends a run that cannot go on. The reason comes last, where a shortened output still has it.
 func must(err error) {
 	if err != nil {
+		showLogs()
 		say(now(), "FAILED: %v", err)
-		fail()
+		os.Exit(1)
 	}
 }
 
-// fail shows the end of each log, and exits.
-func fail() {
+// showLogs shows the end of each log.
+func showLogs() {
 	files, _ := filepath.Glob(filepath.Join(logs, "*.log"))
 	for _, file := range files {
 		text, _ := os.ReadFile(file)
 		lines := slices.Collect(strings.Lines(string(text)))
 		fmt.Printf("== %s\n%s", filepath.Base(file), strings.Join(lines[max(0, len(lines)-10):], ""))
 	}
-	os.Exit(1)
 }
 
 func create(name string) *os.File {
@@ -171,11 +171,12 @@ func (n *nemesis) underLoad(disturb func()) []violation {
 }
 
 func conclude(run string, found []violation) {
-	for _, v := range found[:min(len(found), 20)] {
-		log.Printf("%s: %s", v.kind, v.text)
-	}
 	if len(found) > 0 {
-		must(fmt.Errorf("%s, %d violations", run, len(found)))
+		err := fmt.Errorf("%s, %d violations", run, len(found))
+		for _, v := range found[:min(len(found), 20)] {
+			err = errors.Join(err, fmt.Errorf("%s: %s", v.kind, v.text))
+		}
+		must(err)
 	}
 	log.Printf("passed: %s", run)
 }

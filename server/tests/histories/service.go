@@ -101,7 +101,7 @@ func encode(value any) []byte {
 
 func send(s stream, value any) error { return s.SendMsg(wrapperspb.Bytes(encode(value))) }
 
-// receiveAll reads a stream to its end.
+// receiveAll reads a stream to its end, or up to its error.
 func receiveAll[T any](s stream) (all []T, err error) {
 	for {
 		var message wrapperspb.BytesValue
@@ -109,7 +109,7 @@ func receiveAll[T any](s stream) (all []T, err error) {
 		if err := s.RecvMsg(&message); err == io.EOF {
 			return all, nil
 		} else if err != nil {
-			return nil, err
+			return all, err
 		}
 		if err := json.Unmarshal(message.Value, &one); err != nil && len(message.Value) > 0 {
 			return nil, status.Error(codes.DataLoss, err.Error())

@@ -1,6 +1,7 @@
 package main
 
-// A rolling upgrade under load. Clients do not retry, and none of their calls may fail.
+// A rolling upgrade under load. Clients do not retry, and none of their calls may fail, except that an open read stream ends with its
+// primary's epoch.
 
 import (
 	"context"
@@ -41,7 +42,7 @@ func testUpgrade(c *cluster) {
 		}
 	})
 	for _, o := range n.clients.ops {
-		if o.Return > begin && !o.isAnswered() && o.Outcome != abandoned {
+		if o.Return > begin && !o.isAnswered() && o.Outcome != abandoned && !o.isCutOff {
 			found = append(found, violation{"failed call", o.String()})
 		}
 	}
