@@ -85,7 +85,7 @@ impl Progress {
         let step = match step {
             Step::Outside => return,
             Step::Sidecar(node, repository) => {
-                let Some(step) = supervisor.step_at_sidecar(&node, repository) else { return };
+                let Some(step) = supervisor.step_at_sidecar(&self.0.target, &node, repository) else { return };
                 step
             }
             Step::Lookup => "wait for the lookup of the primary and its write quorum".to_owned(),

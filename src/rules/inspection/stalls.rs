@@ -103,6 +103,12 @@ impl UnservedCalls {
         }
     }
 
+    /// Whether this repository has stalled, and not been served since.
+    #[must_use]
+    pub fn is_stalled(&self, now: Timestamp, target: &Target) -> bool {
+        self.0.get(target).is_some_and(|streak| streak.is_stalled() && !streak.is_expired(now))
+    }
+
     /// Whether all repositories are served.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -79,13 +79,16 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// For the router: the step of a slow write at this sidecar. `None`: it may just take long in the service.
     #[doc(hidden)]
     #[must_use]
-    pub fn step_at_sidecar(&self, node: &NodeId, repository: RepositoryId) -> Option<String> {
+    pub fn step_at_sidecar(&self, target: &Target, node: &NodeId, repository: RepositoryId) -> Option<String> {
         let sidecars = &self.inner.sidecars;
         if !sidecars.may_have_write(node, repository) {
             return Some(format!("wait for {}, which has not taken them in", node.storage));
         }
-        // The router repeats the sidecar's stall, so that a change of primary does not interrupt the report.
-        sidecars.stalled_step(node, repository)
+        // Each new primary counts from zero. So the router repeats the sidecar's stall, and keeps it until a write is served.
+        sidecars.stalled_step(node, repository).or_else(|| {
+            let is_stalled = self.inner.catalog.routed_calls.with(|unserved, now| unserved.is_stalled(now, target));
+            is_stalled.then(|| format!("wait for the response of {}", node.storage))
+        })
     }
 
     /// The stalls that any router or primary observes, the oldest first. Without the database it lacks those of other routers.
