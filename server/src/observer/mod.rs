@@ -26,8 +26,9 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// How far the priority of reads is below the supervisor's.
-const NICE: i32 = 10;
+/// How far the priority of reads is below the supervisor's: they get half its share of a busy CPU. With much less, the
+/// machine's other processes would starve the status and backups.
+const NICE: i32 = 3;
 /// Minimum time between two reads of the database.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two reads of the memory while no client needs them. The database is not read then.

@@ -22,7 +22,7 @@ use tokio::{sync::watch, time::sleep};
 /// Maximum number of operations at a time.
 const RUNNING_MAX: usize = 16;
 /// How far the priority of operations is below the supervisor's.
-const NICE: i32 = 5;
+const NICE: i32 = 2;
 
 /// How long an operation is repeated while the database fails or primaries cannot be changed.
 const PATIENCE: Duration = Duration::from_secs(30);
