@@ -9,7 +9,7 @@ use quorate_router::certificate::read_authorities;
 use std::path::Path;
 
 pub(super) struct Database {
-    /// Without the user's password.
+    /// Without the password of `USER:PASSWORD@`.
     pub(super) url: String,
     /// Whether the configuration sets `sslmode = "verify-full"`.
     pub(super) adds_verification: bool,
@@ -39,7 +39,10 @@ impl Database {
 
         let has_mode = rest.split(['?', '&']).any(|parameter| parameter.starts_with("sslmode="));
         database.adds_verification = !has_mode && (!is_local || ca.is_some());
+        // The `@` may be that of a parameter, as in `?user=me@example.com`. Such a URL stays whole.
+        let has_parameter = |text: &str| text.split_once('?').is_some_and(|(_, query)| query.contains('='));
         if let Some((credentials, server)) = rest.split_once('@')
+            && !has_parameter(credentials)
             && let Some((user, password)) = credentials.split_once(':')
             && !password.is_empty()
         {
@@ -75,5 +78,17 @@ fn check(url: &DatabaseUrl) -> Result<(), String> {
     match problems.find(|problem| problem.key == "database.url") {
         Some(problem) => Err(format!("--database: {}", problem.what)),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_at_sign_in_a_parameter_ends_no_password() {
+        let url = "postgres://db.example:5432/q?user=me@example.com";
+        let database = Database::new(url, None, false).unwrap();
+        assert_eq!((database.url.as_str(), database.files.len()), (url, 0));
     }
 }
