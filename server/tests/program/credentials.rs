@@ -28,8 +28,8 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
-/// The time within which a changed file applies.
-const RELOAD: Duration = Duration::from_millis(450);
+/// How long the manual waits after the last machine has got its files.
+const RELOAD: Duration = Duration::from_secs(1);
 
 /// Three machines on loopback. They run in `live`; the operator edits `master`, and `original` stays as it was written.
 struct Site {
@@ -160,12 +160,20 @@ impl Site {
         self.sh("cp master/client/* live/client");
         *self.client.lock().unwrap() = self.tls("live");
         for (host, copy) in self.hosts.iter().zip(["cp", "cp -p --remove-destination", "cp --backup"]) {
+            // The token is copied last.
+            let renewals = || {
+                let log = fs::read_to_string(self.path("log")).unwrap();
+                let token = format!("{host}/token");
+                log.lines().filter(|line| line.contains("renewed credentials") && line.contains(&token)).count()
+            };
+            let before = renewals();
             self.sh(&format!("{copy} master/hosts/{host}/* live/hosts/{host}"));
-            let copied = Instant::now();
-            until("the files apply", || copied.elapsed() > RELOAD);
+            until("the machine reads its files", || renewals() >= before + 2);
             let before = self.written.load(Relaxed);
             until("each router is called", || self.written.load(Relaxed) > before + 3);
         }
+        let read = Instant::now();
+        until("all files apply", || read.elapsed() > RELOAD);
     }
 
     fn reload_supervisors(&self) {

@@ -1,7 +1,7 @@
 //! Clusters for tests that are not about timing: a busy machine causes no failover, and no command gives up early.
 
 use crate::{
-    process::{Cluster, PROGRAM, with},
+    process::{Cluster, PROGRAM, until, with},
     sidecars::{Client, assert_on_all_nodes_once},
 };
 
@@ -34,5 +34,18 @@ pub(crate) fn cluster() -> Cluster {
 /// Asks only the first supervisor, because another may not show the effect of the last command yet.
 pub(crate) fn ask(cluster: &Cluster, arguments: &[&str]) -> (i32, String, String) {
     let servers = cluster.servers();
-    with(&[("QUORATE_SERVER", servers.split(',').next().unwrap())], &[&["--timeout=1m"], arguments].concat())
+    let first = servers.split(',').next().unwrap();
+    unless_overloaded(|| with(&[("QUORATE_SERVER", first)], &[&["--timeout=1m"], arguments].concat()))
+}
+
+/// Repeats a command that has ended at the API's own deadline for reads, which no setting extends.
+pub(crate) fn unless_overloaded(command: impl Fn() -> (i32, String, String)) -> (i32, String, String) {
+    let overloads = ["the database does not answer in time\n", "too many requests read the database\n"];
+    let mut ended = Default::default();
+    until("the supervisor has time to read", || {
+        ended = command();
+        let (code, _, errors) = &ended;
+        *code != 1 || !overloads.iter().any(|text| errors.ends_with(text))
+    });
+    ended
 }

@@ -1,6 +1,7 @@
 //! A cluster whose processes, files and databases a test manages one by one.
 
 use crate::{
+    patient::unless_overloaded,
     process::{PROGRAM, run, until, with},
     sidecars::Process,
 };
@@ -140,8 +141,8 @@ impl Site {
     /// Returns the exit code, and the output followed by the errors.
     pub(crate) fn ask(&self, supervisor: &str, words: &str) -> (i32, String) {
         let socket = format!("{}.sock", self.path(supervisor).display());
-        let (code, said, errors) =
-            with(&[("QUORATE_SERVER", &socket)], &words.split(' ').chain(["--timeout=30"]).collect::<Vec<_>>());
+        let words: Vec<_> = words.split(' ').chain(["--timeout=30"]).collect();
+        let (code, said, errors) = unless_overloaded(|| with(&[("QUORATE_SERVER", &socket)], &words));
         (code, said + &errors)
     }
 
