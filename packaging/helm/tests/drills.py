@@ -306,13 +306,13 @@ def systemd_unit(cluster):
 
     def read(name):
         text = (HELM.parent / "systemd" / name).read_text().replace("\\\n", "")
-        text = re.sub("/(run|var/lib)/quorate-sidecar", str(cluster.root), text)
+        text = re.sub("/(etc|run|var/lib)/quorate-sidecar", str(cluster.root), text)
         text = text.replace("/usr/local/bin/notes-server", "python3 -m service")
         return dict(re.findall(r"^(\w+)=(.*)", text, re.MULTILINE))
 
     (cluster.root / "token").write_text("secret")
     env = cluster.env | read("sidecar.env") | {"SIDECAR_LISTEN": f"{NETWORK}.101:27305", "NOTES_TOKEN": "secret"}
-    env |= {"CREDENTIALS_DIRECTORY": str(cluster.root), "NOTIFY_SOCKET": str(cluster.root / "notify")}
+    env |= {"NOTIFY_SOCKET": str(cluster.root / "notify")}
     command = re.sub(r"\$\{?(\w+)\}?", lambda m: env[m[1]], read("quorate-sidecar.service")["ExecStart"]).split()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         notify.bind(env["NOTIFY_SOCKET"])
