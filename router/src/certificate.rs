@@ -1,6 +1,6 @@
 //! The certificate of a server and the CAs of its clients, renewed without a restart.
 
-use quorate::config::{Renewed, read_file};
+use quorate::config::{Watched, read_file};
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -15,14 +15,14 @@ use x509_cert::der::Decode as _;
 
 /// A certificate with its key. New connections use renewed files at once.
 #[derive(Debug)]
-pub struct Certificate(RwLock<Renewed<Arc<CertifiedKey>>>);
+pub struct Certificate(RwLock<Watched<Arc<CertifiedKey>>>);
 
 impl Certificate {
     /// Reads the files that `tls_certificate` and `tls_key` of a table of the configuration name.
     pub fn load(table: &'static str, certificate: &Path, key: &Path) -> Result<Certificate, String> {
         let (certificate, key) = (certificate.to_owned(), key.to_owned());
         let files = [certificate.clone(), key.clone()];
-        let pair = Renewed::new(files, move || read_pair(table, &certificate, &key).map(Arc::new))?;
+        let pair = Watched::new(files, move || read_pair(table, &certificate, &key).map(Arc::new))?;
         Ok(Certificate(RwLock::new(pair)))
     }
 

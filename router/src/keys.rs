@@ -72,8 +72,8 @@ const KEYS: &[RouterKey] = &[
     RouterKey::new(
         "create_unsafe_paths",
         Flag(|of| &mut of.create_unsafe_paths),
-        "Whether `create` accepts paths such as `../x`, `/x` and `-rf` with sidecars. Set it only if neither the service nor a \
-         snapshot command makes a file name or an argument of the path.",
+        "Whether `create` accepts paths such as `../x`, `/x` and `-rf` where sidecars have snapshot commands. Set it only if \
+         no command makes a file name or an argument of the path.",
     ),
     RouterKey::new(
         "reads",

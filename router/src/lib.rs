@@ -71,7 +71,7 @@ pub use port::RouterPort;
 #[doc(hidden)]
 pub use refusal::quoted;
 #[doc(hidden)]
-pub use sidecar::paths::check_new_path;
+pub use sidecar::paths::{check_new_path, paths_reach_commands};
 pub use waiting::RouterStatus;
 
 #[doc(hidden)] // For `quorate status`.
@@ -223,7 +223,7 @@ async fn serve(
         let _ = socket.set_nodelay(true);
         let (service, tls, watcher) = (Arc::clone(&service), tls.clone(), connections.watcher());
         tokio::spawn(async move {
-            let socket = port::secured(socket, tls).await?;
+            let socket = port::secured(socket, tls.map(|tls| tls.settled())).await?;
             // A client that breaks its connection is no error here.
             let _ = watcher.watch(serve_calls(socket, service)).await;
             Ok::<_, io::Error>(())

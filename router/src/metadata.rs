@@ -13,17 +13,19 @@ use quorate::{
         ids::{NodeId, Storage},
         sidecar::{AGE_KEY, ROUTE_KEY},
     },
-    transport::grpc::{NodeChannel, set_grpc_timeout},
+    transport::grpc::{
+        NodeChannel,
+        metadata_budget::{Budget, LARGE_TOTAL, size},
+        set_grpc_timeout,
+    },
 };
-use std::{collections::BTreeSet, sync::Arc};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::collections::BTreeSet;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::{Code, Status, metadata::MetadataMap};
 
 /// Maximum size of a request's metadata as HTTP/2 counts it: keys, values, and 32 bytes for each.
 pub(super) const METADATA_MAX: usize = 1_024 * 1_024;
-/// Maximum size of the large metadata of all calls that have no response yet.
-const LARGE_TOTAL_MAX: usize = 64 * METADATA_MAX;
 
 /// Names the virtual storage, if there are several.
 pub(super) const VIRTUAL_STORAGE: &str = "quorate-virtual-storage";
@@ -124,24 +126,20 @@ pub(super) fn strip(headers: &mut HeaderMap) {
     }
 }
 
-pub(super) fn size(headers: &HeaderMap) -> usize {
-    headers.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum()
-}
-
 /// Bounds the memory of calls with much metadata. Ordinary calls are bounded by their number, so large ones cannot crowd them out.
 #[derive(Clone)]
 pub(crate) struct LargeMetadata {
     ordinary_max: usize,
-    bytes: Arc<Semaphore>,
+    bytes: Budget,
 }
 
 impl LargeMetadata {
     pub(super) fn new(ordinary_max: usize) -> Self {
-        Self { ordinary_max, bytes: Arc::new(Semaphore::new(LARGE_TOTAL_MAX)) }
+        Self { ordinary_max, bytes: Budget::new(LARGE_TOTAL) }
     }
 
     /// Counts a call until the result is dropped.
-    pub(super) fn reserve(&self, headers: &HeaderMap) -> Result<Option<SemaphorePermit<'_>>, Status> {
+    pub(super) fn reserve(&self, headers: &HeaderMap) -> Result<Option<OwnedSemaphorePermit>, Status> {
         let size = size(headers);
         if size <= self.ordinary_max {
             return Ok(None);
@@ -149,8 +147,8 @@ impl LargeMetadata {
             let what = format!("the call has {size} bytes of metadata, and the router allows {METADATA_MAX}");
             return Err(refusal::status(Code::ResourceExhausted, refusal::INVALID_CALL, what));
         }
-        self.bytes.try_acquire_many(size as u32).map(Some).map_err(|_| {
-            let what = format!("calls with {} MiB of metadata wait already", LARGE_TOTAL_MAX >> 20);
+        self.bytes.reserve(size).map(Some).ok_or_else(|| {
+            let what = format!("calls with {} MiB of metadata wait already", LARGE_TOTAL >> 20);
             refusal::status(Code::Unavailable, refusal::TOO_MANY_WAIT, what)
         })
     }

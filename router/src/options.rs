@@ -36,7 +36,7 @@ pub struct RouterOptions {
     pub field: Option<FieldPath>,
     /// Whether the first write creates an unknown repository. With node libraries, one that the service refuses leaves none behind.
     pub create: bool,
-    /// Whether that includes paths such as `../x`, `/x` and `-rf` with sidecars.
+    /// Whether that includes paths such as `../x`, `/x` and `-rf` where sidecars have snapshot commands.
     pub create_unsafe_paths: bool,
     /// Methods that only read, as `/package.Service/Method` with `*` for any text.
     pub reads: Vec<String>,

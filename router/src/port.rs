@@ -4,7 +4,7 @@ use crate::{
     certificate::{Certificate, read_client_authorities},
     options::RouterOptions,
 };
-use quorate::config::Renewed;
+use quorate::config::Watched;
 use rustls::ServerConfig;
 use std::{io, net::TcpListener, path::Path, pin::Pin, sync::Arc, time::Duration};
 use tokio::{
@@ -34,7 +34,7 @@ impl RouterOptions {
         }
         let tls = self.tls_certificate.as_deref().zip(self.tls_key.as_deref());
         let tls = tls
-            .map(|(certificate, key)| acceptor("router", certificate, key, self.tls_client_ca.as_deref()))
+            .map(|(certificate, key)| watched_acceptor("router", certificate, key, self.tls_client_ca.as_deref()))
             .transpose()?;
         let unusable = |error: io::Error| format!("router.listen {}: {error}", self.listen);
         let listener = TcpListener::bind(self.listen).map_err(unusable)?;
@@ -52,13 +52,28 @@ impl RouterPort {
 }
 
 /// Follows the file of the clients' CAs. It is replaced as a whole, so that no session of a removed CA can be resumed.
-pub type Acceptor = Arc<Renewed<TlsAcceptor>>;
+pub type Acceptor = Arc<Watched<TlsAcceptor>>;
 
 /// Accepts HTTP/2 over TLS. `of` names the settings in errors.
-pub fn acceptor(of: &'static str, certificate: &Path, key: &Path, clients: Option<&Path>) -> Result<Acceptor, String> {
+pub fn acceptor(
+    of: &'static str,
+    certificate: &Path,
+    key: &Path,
+    clients: Option<&Path>,
+) -> Result<TlsAcceptor, String> {
+    build_acceptor(of, Arc::new(Certificate::load(of, certificate, key)?), clients)
+}
+
+/// An [`acceptor`] that also follows the file `clients`.
+pub fn watched_acceptor(
+    of: &'static str,
+    certificate: &Path,
+    key: &Path,
+    clients: Option<&Path>,
+) -> Result<Acceptor, String> {
     let certificate = Arc::new(Certificate::load(of, certificate, key)?);
     let clients = clients.map(Path::to_owned);
-    Renewed::new(clients.clone(), move || build_acceptor(of, Arc::clone(&certificate), clients.as_deref()))
+    Watched::new(clients.clone(), move || build_acceptor(of, Arc::clone(&certificate), clients.as_deref()))
         .map(Arc::new)
 }
 
@@ -81,8 +96,8 @@ pub trait Io: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Io for T {}
 
 /// Makes the TLS handshake, if there is to be one.
-pub async fn secured(socket: TcpStream, tls: Option<Acceptor>) -> io::Result<Pin<Box<dyn Io>>> {
+pub async fn secured(socket: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Pin<Box<dyn Io>>> {
     let Some(tls) = tls else { return Ok(Box::pin(socket)) };
-    let secured = timeout(HANDSHAKE_MAX, tls.settled().accept(socket)).await;
+    let secured = timeout(HANDSHAKE_MAX, tls.accept(socket)).await;
     Ok(Box::pin(secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??))
 }

@@ -8,13 +8,14 @@ use crate::{
         replay::ReplayBody,
         response::{self, Ending, Next, Response},
     },
-    field, metadata,
+    field,
     protocols::Protocols,
     reflection::{self, is_internal},
     refusal::{self, NO_NODE},
 };
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, request::Parts};
+use quorate::transport::grpc::metadata_budget;
 use std::{future::poll_fn, pin::pin, time::Duration};
 use tokio::time::sleep;
 use tonic::{Code, Status, body::Body};
@@ -73,7 +74,7 @@ pub(super) async fn respond(
         let service = field::first_text(&body, &head.headers, &[1]).await?;
         is_own = service.is_none_or(|service| is_internal(&service));
     }
-    let lane = if metadata::size(&head.headers) > SHARED_METADATA_MAX { Lane::Alone } else { Lane::Long };
+    let lane = if metadata_budget::size(&head.headers) > SHARED_METADATA_MAX { Lane::Alone } else { Lane::Long };
     let request = http::Request::from_parts(head, body.replay().unwrap_or_default());
     if is_own {
         let Ok(response) = health.0.clone().call(request).await;

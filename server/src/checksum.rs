@@ -5,6 +5,9 @@ use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 /// Has the id of the cluster that would restore a snapshot, in the response to a dry run.
 pub const CLUSTER_HEADER: &str = "quorate-cluster";
+/// In the same response if paths may reach snapshot commands, so that a new one such as `../x` is unsafe.
+#[doc(hidden)]
+pub const COMMANDS_HEADER: &str = "quorate-commands";
 
 /// Takes a snapshot apart, chunk by chunk.
 pub struct Checker {

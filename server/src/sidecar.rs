@@ -14,7 +14,7 @@ use crate::{
 };
 use futures_util::future::OptionFuture;
 use quorate::{rules::backoff::Backoff, transport::NodeAddress};
-use quorate_router::port::{Acceptor, acceptor, secured};
+use quorate_router::port::{Acceptor, secured, watched_acceptor};
 use quorate_server::model::{JOIN_REASON, PlacementOperation};
 use quorate_sidecar::{CommandLines, Commands, Settings, Sidecar, Snapshots, connect};
 use sd_notify::{NotifyState, notify};
@@ -87,7 +87,8 @@ async fn serve(
         key: Some(own.key.clone()),
         authorities: ("--tls-ca", settings.dial.tls_ca.clone()),
     });
-    let tls = identity.map(|own| acceptor("sidecar", &own.certificate, &own.key, settings.dial.tls_ca.as_deref()));
+    let tls =
+        identity.map(|own| watched_acceptor("sidecar", &own.certificate, &own.key, settings.dial.tls_ca.as_deref()));
     let tls = tls.transpose().map_err(|why| Trouble::new(Exit::Usage, why))?;
     let listener = TcpListener::bind(listen).await.map_err(|error| failed(format!("--listen {listen}: {error}")))?;
     std::fs::create_dir_all(&settings.directory)
@@ -168,7 +169,7 @@ async fn accept(listener: TcpListener, tls: Option<Acceptor>, sidecar: Arc<Sidec
                 _ = socket.set_nodelay(true);
                 let (tls, sidecar) = (tls.clone(), Arc::clone(&sidecar));
                 tokio::spawn(async move {
-                    if let Ok(socket) = secured(socket, tls).await {
+                    if let Ok(socket) = secured(socket, tls.map(|tls| tls.settled())).await {
                         sidecar.serve(socket).await;
                     }
                 });

@@ -40,7 +40,9 @@ pub(super) fn read(
     }
     let clusters = take_tables(&mut table, "virtual_storage", "", problems);
     fill(&mut draft, table, "", (FILE, "virtual_storage"), problems);
-    draft.config.virtual_storages = clusters.into_iter().filter_map(|row| cluster(row, problems)).collect();
+    let mut token_files = TokenFiles::new();
+    draft.config.virtual_storages =
+        clusters.into_iter().filter_map(|row| cluster(row, &mut token_files, problems)).collect();
     if let Some(service) = draft.service.as_ref().filter(|service| !service.is_empty()) {
         if let Err(error) = NodeAddress::new(format!("tcp://node:1?service={service}")) {
             problems.push(Problem::new("health.service", format!("{service:?} is not allowed: {}", error.problem)));
@@ -72,13 +74,16 @@ fn finish(mut draft: Draft, problems: &mut Vec<Problem>) -> Config {
 
 /// Reads a virtual storage. If its name is missing or wrong it gets its path as name, so that the others keep their
 /// numbers and everything else in it is checked.
-fn cluster((path, mut table): Row, problems: &mut Vec<Problem>) -> Option<VirtualStorageConfig> {
+fn cluster(
+    (path, mut table): Row,
+    token_files: &mut TokenFiles,
+    problems: &mut Vec<Problem>,
+) -> Option<VirtualStorageConfig> {
     let nodes = take_tables(&mut table, "node", &path, problems);
     let (mut draft, before) = (ClusterDraft::default(), problems.len());
     fill(&mut draft, table, &path, (CLUSTER, "node"), problems);
     let name = required(draft.name, &path, "name", before, problems);
-    let mut token_files = TokenFiles::new();
-    let nodes = nodes.into_iter().filter_map(|row| node(row, &mut token_files, problems)).collect();
+    let nodes = nodes.into_iter().filter_map(|row| node(row, token_files, problems)).collect();
     let name = name.or_else(|| path.parse().ok())?;
     Some(VirtualStorageConfig { name, default_replication_factor: draft.default_replication_factor, nodes })
 }
@@ -100,6 +105,9 @@ fn node((path, table): Row, token_files: &mut TokenFiles, problems: &mut Vec<Pro
     Some(NodeConfig { storage, address: address.unwrap_or_default(), token })
 }
 
+/// Maximum number of different token files. Each has a thread.
+const TOKEN_FILES_MAX: usize = 100;
+
 /// The files that were read. Nodes share them, so that a change is read and logged once.
 type TokenFiles = BTreeMap<PathBuf, Secret>;
 
@@ -109,6 +117,12 @@ fn token(inline: Option<Secret>, file: Option<PathBuf>, known: &mut TokenFiles) 
         return Err("is not allowed together with `token`: set only one of them".to_owned());
     }
     if !known.contains_key(&file) {
+        if known.len() >= TOKEN_FILES_MAX {
+            return Err(format!(
+                "{} is not allowed: nodes may have at most {TOKEN_FILES_MAX} different files",
+                file.display()
+            ));
+        }
         let token = Secret::from_file(&file).map_err(|error| format!("{} cannot be used: {error}", file.display()))?;
         known.insert(file.clone(), token);
     }

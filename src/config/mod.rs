@@ -29,6 +29,8 @@ pub mod sections;
 mod table;
 mod text;
 
+#[doc(hidden)] // For the router and the daemon.
+pub use crate::support::files::Watched;
 pub use crate::support::files::{Renewed, read_file, read_text_file};
 pub use database::{DatabaseConfig, DatabaseUrl};
 pub use environment::PREFIX;

@@ -1,6 +1,6 @@
 //! Text that is never shown.
 
-use crate::support::files::{Renewed, read_text_file};
+use crate::support::files::{Watched, read_text_file};
 use std::{
     fmt, io,
     panic::AssertUnwindSafe,
@@ -23,7 +23,7 @@ pub struct Secret {
 struct TokenFile {
     path: PathBuf,
     /// At least one. The wrapper keeps `Config` unwind safe.
-    tokens: AssertUnwindSafe<Renewed<Arc<[String]>>>,
+    tokens: AssertUnwindSafe<Watched<Arc<[String]>>>,
 }
 
 impl Secret {
@@ -33,12 +33,14 @@ impl Secret {
     }
 
     /// Follows a file of 1 to 16 tokens, one on each line: the first is sent, and all are accepted. A change applies within a
-    /// second. While the file is missing or invalid, the last good tokens stay.
+    /// second. While the file is missing or invalid, or its disk hangs, the last good tokens stay. Clones share the thread that reads it.
+    ///
+    /// A file without a token fails with [`io::ErrorKind::UnexpectedEof`].
     pub fn from_file(path: impl Into<PathBuf>) -> io::Result<Self> {
         let path = path.into();
         let source = path.clone();
-        let tokens = Renewed::new([path.clone()], move || read_tokens(&source))?;
-        let text = tokens.get().first().cloned().unwrap_or_default();
+        let tokens = Watched::new([path.clone()], move || read_tokens(&source))?;
+        let text = tokens.settled().first().cloned().unwrap_or_default();
         Ok(Self { text, file: Some(Arc::new(TokenFile { path, tokens: AssertUnwindSafe(tokens) })) })
     }
 
@@ -51,17 +53,13 @@ impl Secret {
     /// The secret to send now.
     #[must_use]
     pub fn current(&self) -> String {
-        let first = self.file.as_ref().and_then(|file| file.tokens.settled().first().cloned());
+        let first = self.of_file().and_then(|tokens| tokens.first().cloned());
         first.unwrap_or_else(|| self.text.clone())
     }
 
-    /// Whether any secret that is accepted now passes the check. An empty one is never accepted.
-    #[cfg(feature = "grpc")]
-    pub(crate) fn accepts(&self, check: impl Fn(&str) -> bool) -> bool {
-        match &self.file {
-            Some(file) => file.tokens.settled().iter().any(|token| check(token)),
-            None => !self.text.is_empty() && check(&self.text),
-        }
+    /// The current tokens of the file, if there is one.
+    pub(crate) fn of_file(&self) -> Option<Arc<[String]>> {
+        self.file.as_ref().map(|file| file.tokens.settled())
     }
 }
 
@@ -73,7 +71,8 @@ fn read_tokens(path: &Path) -> io::Result<Arc<[String]>> {
     let is_token = |token: &String| token.len() <= TOKEN_BYTES_MAX && !token.contains(char::is_control);
     if !(1..=TOKENS_MAX).contains(&tokens.len()) || !tokens.iter().all(is_token) {
         let allowed = format!("it must have 1 to {TOKENS_MAX} lines of text, each of at most {TOKEN_BYTES_MAX} bytes");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, allowed));
+        let kind = if tokens.is_empty() { io::ErrorKind::UnexpectedEof } else { io::ErrorKind::InvalidData };
+        return Err(io::Error::new(kind, allowed));
     }
     // A comment or the first line of a key can be guessed, and would be accepted as a token.
     if tokens.len() > 1 && tokens.iter().any(|token| token.starts_with("-----BEGIN") || token.starts_with('#')) {

@@ -1,8 +1,10 @@
 //! Reads the configuration, and the files that it names.
 
 mod renewed;
+mod watched;
 
 pub use renewed::Renewed;
+pub use watched::Watched;
 
 use std::{
     fs::File,

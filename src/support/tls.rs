@@ -1,6 +1,6 @@
 //! TLS for nodes and the database: the crypto provider, certificates and keys, and messages for failed handshakes.
 
-pub(crate) use crate::support::files::Renewed;
+pub(crate) use crate::support::files::Watched;
 
 use crate::support::files::read_file;
 use rustls::{

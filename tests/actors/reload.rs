@@ -159,6 +159,20 @@ async fn intervals_timeouts_and_thresholds_change_live() {
 }
 
 #[actix::test]
+async fn a_replication_factor_above_the_number_of_nodes_is_refused() {
+    let world = World::new(Profile::Default);
+    let mut config = world.config("s1");
+    config.virtual_storages[0].default_replication_factor = 4;
+    let at_start = world.assemble(config.clone()).await.unwrap_err();
+    let at_reload = healthy(&world).await.reload(config).await.unwrap_err();
+    for error in [at_start, at_reload] {
+        let Error::Config(error) = error else { panic!("{error:?}") };
+        assert_eq!(error.problems[0].key, "virtual_storage[0].default_replication_factor");
+        assert!(error.problems[0].what.starts_with("4 is not allowed: it must be from 0 to 3"), "{error}");
+    }
+}
+
+#[actix::test]
 async fn a_reload_that_needs_a_restart_is_refused_as_a_whole_with_all_reasons() {
     let mut world = World::new(Profile::Default);
     let one = healthy(&world).await;

@@ -26,7 +26,7 @@ use quorate::{
     actors::NodeHandle,
     rules::{election::Target, health::error_tracker::Traffic},
     telemetry::Meter,
-    transport::grpc::{NodeChannel, never_arrived, span::Span},
+    transport::grpc::{NodeChannel, metadata_budget, never_arrived, span::Span},
 };
 use std::{future::poll_fn, ops::Deref, sync::Arc, time::Duration};
 use tokio::{
@@ -164,7 +164,7 @@ impl Calls {
         let mut head = call.head.clone();
         metadata::set(&mut head.headers, &route, &self.supervisor, call.deadline)
             .map_err(|status| Failed::new(Failure::Final, status))?;
-        let size = metadata::size(&head.headers);
+        let size = metadata_budget::size(&head.headers);
         let lane = match (call.body.is_short().await, route.is_write) {
             _ if size > SHARED_METADATA_MAX => Lane::Alone,
             (true, false) => Lane::Reads,

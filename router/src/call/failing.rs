@@ -2,7 +2,7 @@
 //!
 //! A call that ends at its deadline is no evidence: it may have waited behind another write, which a change of primary would end.
 
-use crate::{background::Background, options::RouterOptions};
+use crate::{background::Background, decision::Failure, options::RouterOptions};
 use quorate::{
     Supervisor,
     fencing::ERROR_DOMAIN,
@@ -124,6 +124,11 @@ pub(crate) fn evidence(status: &Status) -> Option<WriteFailure> {
         Some(info) => (info.reason == "DISK_FAILED").then_some(WriteFailure::Primary),
         None => FAULTS.contains(&status.code()).then_some(WriteFailure::Primary),
     }
+}
+
+/// The same for a write that a sidecar has not confirmed. Only a full disk counts: its other refusals also occur in a healthy takeover.
+pub(crate) fn evidence_of_sidecar(failure: Failure, status: &Status) -> Option<WriteFailure> {
+    (failure == Failure::Refused && status.code() == Code::ResourceExhausted).then_some(WriteFailure::Primary)
 }
 
 /// Whether the node library has failed a write, rather than the service, and not because of its request.

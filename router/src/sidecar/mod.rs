@@ -24,7 +24,7 @@ use quorate::{
         election::{Primary, WriteFailure},
         health::{Verdict, error_tracker::Traffic},
         ids::RepositoryId,
-        sidecar::{AGE_KEY, CRASHES_KEY, OUTCOME_KEY, Outcome},
+        sidecar::{AGE_KEY, CRASHES_KEY, CREATED_KEY, OUTCOME_KEY, Outcome},
     },
 };
 use routes::{Routes, SidecarRoute};
@@ -34,9 +34,6 @@ use std::{
 };
 use tokio::time::Instant;
 use tonic::{Code, Status};
-
-/// Any router may just have created the repository. A sidecar that does not know the path asks its service whether it accepts it.
-const CREATED_KEY: &str = "quorate-created";
 
 /// The state of one call across its attempts at sidecars.
 #[derive(Default)]
@@ -108,9 +105,8 @@ impl Attempts {
             Err(failed) => failed,
         };
 
-        // The primary's disk is full.
-        if is_write && failed.failure == Failure::Refused && failed.status.code() == Code::ResourceExhausted {
-            calls.failing.failed(primary, began, WriteFailure::Primary);
+        if is_write && let Some(failure) = failing::evidence_of_sidecar(failed.failure, &failed.status) {
+            calls.failing.failed(primary, began, failure);
         }
         if FenceRefusal::refused_by(&failed.status).is_some_and(|responder| responder != primary.storage) {
             calls.nodes.reconnect(node.node());

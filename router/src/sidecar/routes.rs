@@ -1,7 +1,7 @@
 //! Where a call to sidecars goes. They check a route themselves, so an outdated one does no harm: the router keeps the last one of each
 //! repository, and uses it for as long as the database is down.
 
-use super::paths::check_new_path;
+use super::paths::{check_new_path, paths_reach_commands};
 use crate::{
     call::{Call, Failed, context::Calls},
     decision::Failure,
@@ -116,7 +116,12 @@ impl Routes {
         if self.calls.options.create_unsafe_paths {
             return Ok(());
         }
-        check_new_path(&call.path).map_err(|why| Failed::new(Failure::Final, refusal::invalid(why)))
+        let (Err(why), Target::Path(of, _)) = (check_new_path(&call.path), &call.target) else { return Ok(()) };
+        match paths_reach_commands(&self.calls.supervisor, of) {
+            Some(false) => Ok(()),
+            Some(true) => Err(Failed::new(Failure::Final, refusal::invalid(why))),
+            None => Err(Failed::new(Failure::Refused, Status::unavailable("no sidecar has reported yet"))),
+        }
     }
 
     /// `None`: the repository's primary is no sidecar.
@@ -135,9 +140,9 @@ impl Routes {
         if last.is_some() && self.calls.supervisor.database_error().is_some() {
             return Ok(last);
         }
-        let may_create = creates && self.check_path(call).is_ok();
+        let may_create = creates && check_new_path(&call.path).is_ok();
         let mut current = Box::pin(Arc::clone(self).current_route(call.target.clone(), may_create));
-        let found = match ((&mut current).now_or_never(), &last) {
+        let mut found = match ((&mut current).now_or_never(), &last) {
             (Some(found), _) => found,
             (None, None) => current.await,
             // A task, so that a slow database is heard in the end.
@@ -146,8 +151,10 @@ impl Routes {
                 Ok(Err(_)) | Err(_) => return Ok(last),
             },
         };
-        if creates && matches!(found, Err(Error::RepositoryNotFound)) {
+        // Only now, because reading the sidecars' reports is too slow for each write.
+        if creates && !may_create && matches!(found, Err(Error::RepositoryNotFound)) {
             self.check_path(call)?;
+            found = Box::pin(Arc::clone(self).current_route(call.target.clone(), creates)).await;
         }
         match found {
             Ok(found) => Ok(found),

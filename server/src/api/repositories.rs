@@ -114,12 +114,12 @@ pub(super) async fn acknowledge<C: Clone + Send + Sync + 'static>(
     request: HttpRequest,
     Received(written): Received<Acknowledgement>,
 ) -> Answered {
-    api.admit(&request, Role::Application)?;
+    let caller = api.admit(&request, Role::Application)?;
     let primary = Primary::try_from(&written.primary).map_err(Refusal::invalid)?;
     if primary.cluster != *api.supervisor.cluster() {
         return Err(Refusal::conflict("the primary belongs to another cluster: look it up again"));
     }
-    if is_on_sidecars(&api, &primary).await? {
+    if caller.role < Role::Operator && is_on_sidecars(&api, &primary).await? {
         return Err(Refusal::conflict(
             "the repository is on sidecars, which acknowledge its writes: send them to a router",
         ));

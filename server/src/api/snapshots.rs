@@ -3,7 +3,7 @@
 use super::Api;
 use crate::{
     access::Role,
-    checksum::{CLUSTER_HEADER, Checker},
+    checksum::{CLUSTER_HEADER, COMMANDS_HEADER, Checker},
     history::Stored,
     model::{Lookup, Source},
     operations::{OperationReport, OperationState, check_texts, last_backups, parsed},
@@ -135,6 +135,9 @@ pub(super) async fn restore<C: Clone + Send + Sync + 'static>(
         let mut response = api.answer(Source::Database, Duration::ZERO, plan);
         let cluster = HeaderValue::try_from(at.cluster().as_str()).map_err(Refusal::invalid)?;
         response.headers_mut().insert(HeaderName::from_static(CLUSTER_HEADER), cluster);
+        if quorate_router::paths_reach_commands(&at, &of) != Some(false) {
+            response.headers_mut().insert(HeaderName::from_static(COMMANDS_HEADER), HeaderValue::from_static("1"));
+        }
         return Ok(response);
     }
     let (id, supervisor) = (uuid::Uuid::new_v4().to_string(), at.config().name.clone().ok_or(Error::Stopped)?);

@@ -15,7 +15,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use quorate::config::{Renewed, Secret};
+use quorate::config::{Secret, Watched};
 use quorate_server::access::{SUDO_USER_HEADER, TOKEN_HEADER};
 use quorate_server::model::Failure;
 use rustls::pki_types::ServerName;
@@ -80,7 +80,7 @@ pub(crate) struct Client {
     servers: Vec<String>,
     token: Option<Secret>,
     /// `None` without an `https://` address.
-    tls: Option<Renewed<TlsConnector>>,
+    tls: Option<Watched<TlsConnector>>,
     limit: Duration,
     /// Position of the server that answered last. It is asked first.
     last: AtomicUsize,
@@ -91,9 +91,12 @@ impl Client {
         let usage = |text: String| Trouble::new(Exit::Usage, text);
         let token = match &connection.token_file {
             None => std::env::var("QUORATE_TOKEN").ok().map(Secret::new),
-            Some(file) => Some(
-                Secret::from_file(file).map_err(|error| usage(format!("--token-file {}: {error}", file.display())))?,
-            ),
+            Some(file) => match Secret::from_file(file) {
+                Ok(token) => Some(token),
+                // Scripts pass an empty file where the socket or a certificate authenticates them.
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Some(Secret::new("")),
+                Err(error) => return Err(usage(format!("--token-file {}: {error}", file.display()))),
+            },
         };
         let limit = connection.timeout;
         let has_tls = connection.server.iter().any(|server| server.starts_with("https://"));
@@ -286,7 +289,7 @@ fn without_credentials(server: &str) -> String {
 /// Connects to `/path/of/a/socket`, `http://host:port/prefix` or `https://name:password@…`.
 async fn connect(
     server: &str,
-    tls: Option<&Renewed<TlsConnector>>,
+    tls: Option<&Watched<TlsConnector>>,
 ) -> Result<Connected, Box<dyn std::error::Error + Send + Sync>> {
     let local = |socket: UnixStream| Connected {
         io: Box::new(socket),

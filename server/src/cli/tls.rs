@@ -1,6 +1,6 @@
 //! TLS to a supervisor's API.
 
-use quorate::config::{Renewed, read_file};
+use quorate::config::{Watched, read_file};
 use quorate_router::certificate::read_authorities;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -29,9 +29,9 @@ pub(super) struct TlsFlags {
 
 impl TlsFlags {
     /// Follows the files, because `events`, `--watch` and `--join` can outlive a certificate.
-    pub(super) fn connector(&self) -> Result<Renewed<TlsConnector>, Box<dyn Error>> {
+    pub(super) fn connector(&self) -> Result<Watched<TlsConnector>, Box<dyn Error>> {
         let flags = self.clone();
-        Renewed::new([&self.ca, &self.certificate, &self.key].into_iter().flatten().cloned(), move || flags.read())
+        Watched::new([&self.ca, &self.certificate, &self.key].into_iter().flatten().cloned(), move || flags.read())
     }
 
     fn read(&self) -> Result<TlsConnector, Box<dyn Error>> {

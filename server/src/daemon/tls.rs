@@ -1,7 +1,7 @@
 //! The TLS settings of the API, and the certificates of its clients.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use quorate::config::Renewed;
+use quorate::config::Watched;
 use quorate_router::certificate::read_client_authorities;
 use quorate_server::{certificate::Certificate, checksum::hex};
 use rustls::{
@@ -121,11 +121,11 @@ fn names(of: &TbsCertificate) -> Vec<String> {
 
 /// The authorities whose certificates name clients.
 #[derive(Debug)]
-pub(crate) struct ClientAuthorities(Renewed<Arc<dyn ClientCertVerifier>>);
+pub(crate) struct ClientAuthorities(Watched<Arc<dyn ClientCertVerifier>>);
 
 impl ClientAuthorities {
     pub(super) fn load(file: &Path) -> Result<ClientAuthorities, String> {
         let file = file.to_owned();
-        Renewed::new([file.clone()], move || read_client_authorities("server", &file)).map(ClientAuthorities)
+        Watched::new([file.clone()], move || read_client_authorities("server", &file)).map(ClientAuthorities)
     }
 }

@@ -153,7 +153,7 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
         }
         Err(error) => return Err(error.into()),
     }
-    if is_new && supervisor.has_sidecars(&of) {
+    if is_new && supervisor.has_sidecars(&of) && quorate_router::paths_reach_commands(&supervisor, &of) != Some(false) {
         quorate_router::check_new_path(&path)
             .map_err(|why| Refusal::invalid(format!("{why}. If it exists already, name its node with --replica")))?;
     }

@@ -258,21 +258,28 @@ async fn an_empty_node_whose_service_still_starts_delays_no_creation() {
 }
 
 #[actix_web::test]
-async fn no_client_acknowledges_for_sidecars() {
+async fn an_operator_acknowledges_for_sidecars_but_no_application() {
     use actix_web::http::Method;
 
     let (_sidecars, world, repository) = Sidecars::start().await;
+    let access = |role| Arc::new(move |_: &actix_web::HttpRequest| Some(Caller { name: "caller".to_owned(), role }));
+    let world = World { api: world.api.clone().with_access(access(Role::Application)), ..world };
     let mut primary = world.send(Method::POST, "/api/v1/lookup", Some(&json!({ "path": "a" }))).await.1["data"].take();
     let target = quorate::rules::election::Target::Id(repository);
     let generation = async || world.supervisor.repository(&target).await.unwrap().facts.generation;
     let before = generation().await;
-    for claimed in ["v", "another"] {
+    for claimed in ["another", "v"] {
         primary["virtual_storage"] = claimed.into();
         let written = json!({ "primary": primary, "acknowledged": [primary["storage"]] });
         let (status, refused) = world.send(Method::POST, "/api/v1/acknowledge", Some(&written)).await;
         assert!(status == 409 && refused.to_string().contains("on sidecars"), "{refused}");
     }
     assert_eq!(generation().await, before);
+
+    let world = World { api: world.api.clone().with_access(access(Role::Operator)), ..world };
+    let written = json!({ "primary": primary, "acknowledged": ["g1", "g2", "g3"] });
+    let (status, response) = world.send(Method::POST, "/api/v1/acknowledge", Some(&written)).await;
+    assert_eq!(status, 200, "{response}");
 }
 
 #[actix_web::test]

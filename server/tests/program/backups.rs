@@ -244,7 +244,6 @@ fn a_restore_to_a_path_that_the_service_rejects_says_so_and_leaves_nothing() {
     for node in ["g1", "g2", "g3"] {
         fs::create_dir(cluster.folder().join(node).join(&file)).unwrap();
     }
-    assert_ends(repo(&cluster, "restore", &directory, &[PATH, "--as", "../x"]), 2, "../x");
     let ended = repo(&cluster, "restore", &directory, &[PATH, "--as", "bad"]);
     assert_ends(ended, 4, "rejects this path: the service's Export has failed");
     assert_ends(repo(&cluster, "backup", &cluster.folder().join("later"), &["--all"]), 0, "Backed up 1 repository");

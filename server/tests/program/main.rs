@@ -12,6 +12,7 @@ mod faults;
 mod hooks;
 mod import;
 mod parent;
+mod paths;
 mod patient;
 mod placement;
 mod process;
@@ -120,6 +121,13 @@ fn a_file_without_an_end_is_refused_at_once() {
         let (code, _, errors) = run(arguments);
         assert!(code == 2 && errors.contains("/dev/zero") && errors.contains("64 MiB"), "{arguments:?}: {errors}");
     }
+}
+
+#[test]
+fn an_empty_token_file_is_enough_for_the_socket() {
+    let program = Program::start("", &[]);
+    let (code, _, errors) = process::ask(&program, &["--token-file", "/dev/null", "repo", "list"]);
+    assert_eq!(code, 0, "{errors}");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use percent_encoding::percent_decode;
 use quorate::{
     fencing::{CALL_KEY, EpochGuard, FenceRefusal, REPOSITORY_KEY},
-    rules::sidecar::{AGE_KEY, CRASHES_KEY, OUTCOME_KEY, Outcome, ROUTE_KEY},
+    rules::sidecar::{AGE_KEY, CRASHES_KEY, CREATED_KEY, OUTCOME_KEY, Outcome, ROUTE_KEY},
     transport::grpc::span::Span,
 };
 use std::{
@@ -29,8 +29,6 @@ use xxhash_rust::xxh3::xxh3_128;
 
 const PATH_KEY: &str = "quorate-path";
 const REQUEST_ID_KEY: &str = "quorate-request-id";
-/// A router may just have created the repository, and then discards it if no write has an effect.
-const CREATED_KEY: &str = "quorate-created";
 /// The keys `quorate-*` that reach the service, beside those of the engine.
 const OF_SERVICES: [&str; 3] = [PATH_KEY, REPOSITORY_KEY, REQUEST_ID_KEY];
 

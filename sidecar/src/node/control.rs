@@ -244,6 +244,7 @@ impl Session<'_> {
 
         let mut details = Box::new(node.engine.details());
         node.membership.identity.describe(&mut details);
+        details.runs_commands = node.engine.shared.snapshots.runs_commands();
         details.certificate_expiry.clone_from(&node.certificate_expiry.borrow());
         let (findings, totals) = node.engine.findings();
         let report = Report {

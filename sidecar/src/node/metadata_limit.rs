@@ -3,11 +3,14 @@
 //! Libraries reset such a call, or close its connection with all other calls, and either looks like a crash during a write. Few announce
 //! their limits. So unusually large metadata is first sent with a health check, on a connection of its own.
 
-use crate::{NotSent, metadata};
+use crate::NotSent;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
-use quorate::transport::{DialOptions, NodeAddress, grpc::dial};
+use quorate::transport::{
+    DialOptions, NodeAddress,
+    grpc::{dial, metadata_budget},
+};
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -25,6 +28,8 @@ const ALWAYS_ACCEPTED: Size = Size { keys: 90, bytes: (8 << 10) - PSEUDO_HEADERS
 const RANDOM_UP_TO: usize = (16 << 10) - PSEUDO_HEADERS;
 /// So many probes must pass, so that none passes by chance.
 const PROBES: usize = 3;
+/// The same below [`RANDOM_UP_TO`], where the C core refuses one call in 16 for each 512 bytes above its limit.
+const PROBES_IF_RANDOM: usize = 128;
 /// Room for `:method`, `:scheme`, `:authority`, `:path` and `user-agent`.
 const PSEUDO_HEADERS: usize = 320;
 /// Maximum number of connections for probes.
@@ -75,7 +80,7 @@ impl MetadataLimit {
 
     /// The status for a call that must not be sent. Its code is not ambiguous, so it costs no digest.
     pub(super) async fn refusal(&self, method: &str, headers: &HeaderMap) -> Result<Option<Status>, NotSent> {
-        let size = Size { keys: headers.len(), bytes: metadata::size(headers) + method.len() };
+        let size = Size { keys: headers.len(), bytes: metadata_budget::size(headers) + method.len() };
         let covers = |(known, since): (Size, Instant)| size.is_within(known) && since.elapsed() < REMEMBERED_FOR;
         if size.is_within(ALWAYS_ACCEPTED) || self.accepted().is_some_and(covers) {
             return Ok(None);
@@ -98,28 +103,36 @@ impl MetadataLimit {
     async fn probe(&self, headers: &HeaderMap, size: Size) -> Result<bool, BoxError> {
         let _connection = self.connections.acquire().await?;
         let bytes = if size.bytes > ALWAYS_ACCEPTED.bytes { size.bytes.max(RANDOM_UP_TO) } else { size.bytes };
-        if let Ok(Ok(())) = timeout(SILENCE_MAX, self.check_health(headers, bytes)).await {
+        if self.check_health(headers, bytes, PROBES, SILENCE_MAX).await.is_ok() {
             return Ok(true);
         }
         let began = Instant::now();
-        self.check_health(&HeaderMap::new(), 0).await?;
+        self.check_health(&HeaderMap::new(), 0, PROBES, TIMEOUT).await?;
         // The service may have been starting, or overloaded.
         let limit = SILENCE_MAX + began.elapsed() * 4;
-        Ok(matches!(timeout(limit, self.check_health(headers, bytes)).await, Ok(Ok(()))))
+        // Or its limit lies between this call's size and the padded one.
+        let probes = if size.bytes < bytes { PROBES_IF_RANDOM } else { PROBES };
+        Ok(self.check_health(headers, size.bytes, probes, limit).await.is_ok())
     }
 
-    /// Succeeds if the library lets the calls through, also to a service without health checks.
-    async fn check_health(&self, headers: &HeaderMap, bytes: usize) -> Result<(), BoxError> {
+    /// Succeeds if the library lets each call through within `limit`, also to a service without health checks.
+    async fn check_health(
+        &self,
+        headers: &HeaderMap,
+        bytes: usize,
+        probes: usize,
+        limit: Duration,
+    ) -> Result<(), BoxError> {
         let headers = look_alike(headers, bytes)?;
         let connection = dial(&self.address, None, DialOptions::default())?;
-        for _ in 0..PROBES {
+        for _ in 0..probes {
             let message = Body::new(Full::new(Bytes::from_static(&[0; 5])));
             let mut check =
                 Request::post("/grpc.health.v1.Health/Check").version(http::Version::HTTP_2).body(message)?;
             *check.headers_mut() = headers.clone();
 
-            let (head, body) = connection.clone().oneshot(check).await?.into_parts();
-            let body = body.collect().await?;
+            let (head, body) = timeout(limit, connection.clone().oneshot(check)).await??.into_parts();
+            let body = timeout(limit, body.collect()).await??;
             let code = Status::from_header_map(body.trailers().unwrap_or(&head.headers)).map(|status| status.code());
             if head.status == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE || code == Some(Code::ResourceExhausted) {
                 return Err("the service refuses a health check".into());
@@ -146,6 +159,6 @@ fn look_alike(headers: &HeaderMap, bytes: usize) -> Result<HeaderMap, BoxError> 
     for (key, value) in headers {
         probe.try_append(HeaderName::try_from(format!("x{key}"))?, value.clone())?;
     }
-    probe.try_insert("padding", "0".repeat(bytes.saturating_sub(metadata::size(&probe))).try_into()?)?;
+    probe.try_insert("padding", "0".repeat(bytes.saturating_sub(metadata_budget::size(&probe))).try_into()?)?;
     Ok(probe)
 }

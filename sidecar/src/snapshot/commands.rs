@@ -171,6 +171,10 @@ fn is_found(program: &OsString) -> bool {
 }
 
 impl Snapshots for Commands {
+    fn runs_commands(&self) -> bool {
+        true
+    }
+
     fn check(&self) -> BoxFuture<'static, io::Result<()>> {
         let CommandLines { export, import, remove, digest, sizes } = &self.lines;
         let mut programs =

@@ -30,6 +30,11 @@ pub trait Snapshots: Send + Sync + 'static {
     fn check(&self) -> BoxFuture<'static, io::Result<()>> {
         Box::pin(async { Ok(()) })
     }
+    /// Whether paths reach commands. Routers then create no repository at a path such as `../x`.
+    #[doc(hidden)]
+    fn runs_commands(&self) -> bool {
+        false
+    }
     /// The state must be fixed when the first chunk is returned: writes go on from then.
     fn export(&self, path: &str) -> Data;
     /// Replaces the repository's data in one step, and only if `data` is complete. Must not return while the service may still do that,

@@ -80,6 +80,8 @@ pub struct Habits {
     pub forgets_position: bool,
     pub ignores_imports: bool,
     pub is_killed: bool,
+    /// It has closed its port, as at the beginning of a shutdown.
+    pub refuses_connections: bool,
     /// The export shows a write that came after its first byte.
     pub exports_late: bool,
     /// The code of each write, before it has changed the data.
@@ -127,6 +129,9 @@ impl Service {
 
     /// `Append` adds the first bytes and the length of its request, and responds with the length of the list. `Push` responds with nothing.
     pub async fn call(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        if self.habits().refuses_connections {
+            return Err(quorate_sidecar::NotSent("connection refused".into()).into());
+        }
         let (head, mut body) = request.into_parts();
         let Some(path) = head.headers.get("quorate-path") else { return Ok(response(stream::empty(), 12)) };
         let path = path.to_str()?;

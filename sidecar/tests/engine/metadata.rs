@@ -4,6 +4,7 @@ use super::*;
 use futures_util::FutureExt as _;
 use http::{HeaderValue, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use quorate::transport::grpc::metadata_budget::size;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tonic::Status;
 use tower::ServiceExt as _;
@@ -31,8 +32,8 @@ async fn waiting_metadata_is_bounded_and_leaves_room_for_ordinary_calls() {
     large(70).await.unwrap();
 }
 
-#[tokio::test]
-async fn metadata_reaches_the_service_only_within_the_limits_of_its_library() {
+/// Sends calls with so many keys of such a length to a service that resets what `accepts` refuses.
+async fn assert_limits(accepts: fn(&http::HeaderMap) -> bool, calls: &[(usize, usize, bool)]) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let service =
         quorate_sidecar::connect(format!("tcp://{}", listener.local_addr().unwrap()).parse().unwrap()).unwrap();
@@ -41,23 +42,34 @@ async fn metadata_reaches_the_service_only_within_the_limits_of_its_library() {
     let respond = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
         counted.fetch_add(usize::from(request.uri().path() == "/t.List/Push"), Relaxed);
         // An error resets the stream.
-        let is_accepted = request.headers().len() <= 128;
+        let is_accepted = accepts(request.headers());
         let is_ignored = request.headers().values().any(|value| value.len() > 25_000);
         async move {
             if is_ignored {
                 std::future::pending::<()>().await;
             }
-            is_accepted.then(|| Status::ok("").into_http::<Body>()).ok_or("too many keys")
+            is_accepted.then(|| Status::ok("").into_http::<Body>()).ok_or("too much metadata")
         }
     });
     tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
+            socket.set_nodelay(true).unwrap();
             let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             tokio::spawn(server.max_header_list_size(32 << 10).serve_connection(TokioIo::new(socket), respond.clone()));
         }
     });
 
-    for (keys, length, is_accepted) in [
+    for &(keys, length, is_accepted) in calls {
+        let call = with_metadata("Push", keys, &"x".repeat(length).try_into().unwrap());
+        let status = Status::from_header_map(service.clone().oneshot(call).await.unwrap().headers()).unwrap();
+        assert_eq!(status.message().contains("the service refuses metadata"), !is_accepted, "{keys} of {length}");
+        assert_eq!(writes.swap(0, Relaxed), usize::from(is_accepted));
+    }
+}
+
+#[tokio::test]
+async fn metadata_reaches_the_service_only_within_the_limits_of_its_library() {
+    let calls = [
         (110, 1, true),
         (130, 1, false),
         (1, 20_000, true),
@@ -65,10 +77,23 @@ async fn metadata_reaches_the_service_only_within_the_limits_of_its_library() {
         (1, 40_000, false),
         (1, 30_000, false),
         (1, 1, true),
-    ] {
-        let call = with_metadata("Push", keys, &"x".repeat(length).try_into().unwrap());
-        let status = Status::from_header_map(service.clone().oneshot(call).await.unwrap().headers()).unwrap();
-        assert_eq!(status.message().contains("the service refuses metadata"), !is_accepted, "{keys} of {length}");
-        assert_eq!(writes.swap(0, Relaxed), usize::from(is_accepted));
-    }
+    ];
+    assert_limits(|headers| headers.len() <= 128, &calls).await;
+}
+
+#[tokio::test]
+async fn a_limit_between_8_and_16_kib_refuses_only_what_exceeds_it() {
+    assert_limits(|headers| size(headers) <= 12 << 10, &[(1, 13_000, false), (1, 9_000, true), (1, 11_500, true)])
+        .await;
+}
+
+#[tokio::test]
+async fn a_size_that_the_library_refuses_now_and_then_is_refused() {
+    static CALLS: AtomicUsize = AtomicUsize::new(1);
+    let accepts = |headers: &http::HeaderMap| match size(headers) {
+        ..8_192 => true,
+        8_192..10_000 => !CALLS.fetch_add(1, Relaxed).is_multiple_of(20),
+        _ => false,
+    };
+    assert_limits(accepts, &[(1, 9_000, false)]).await;
 }

@@ -216,13 +216,11 @@ fn a_client_certificate_needs_its_key_and_a_key_its_certificate() {
 }
 
 #[test]
-fn a_replication_factor_above_the_number_of_nodes_is_refused() {
+fn a_replication_factor_above_the_nodes_in_the_file_gets_a_warning() {
     let text = MINIMAL.replace("name = \"default\"", "name = \"default\"\ndefault_replication_factor = 2");
     let config = Config::from_toml(&text).unwrap();
     assert_eq!(config.warnings().len(), 1, "the database may have more nodes");
-    let error = crate::ConfigError { problems: config.excessive_factors(&config) }.to_string();
-    let expected = "2 is not allowed: it must be from 0 to 1";
-    assert!(error.contains("virtual_storage[0].default_replication_factor") && error.contains(expected), "{error}");
+    assert_eq!(config.warnings()[0].key, "virtual_storage[0].default_replication_factor");
     assert!(Config::from_toml(&text.replace("factor = 2", "factor = 1")).unwrap().warnings().is_empty());
 }
 

@@ -57,6 +57,7 @@ fn a_token_file_is_checked_and_never_shown() {
     assert_eq!(config.virtual_storages[0].nodes[0].token.as_ref().unwrap().current(), "hunter2");
     assert!(!format!("{config:?}").contains("hunter"));
     assert_eq!(read("hunter4", "").unwrap(), config, "a reload after a rotation reconnects no node");
+    assert!(read("#hunter2\n", "").is_ok(), "a single line is no comment");
 
     for (tokens, more, expected) in [
         ("\n", "", "1 to 16 lines"),
@@ -70,4 +71,20 @@ fn a_token_file_is_checked_and_never_shown() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn virtual_storages_share_a_limited_number_of_token_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let read = |files: usize| {
+        let storage = |number: usize| {
+            let file = directory.path().join((number % files).to_string());
+            std::fs::write(&file, "hunter2").unwrap();
+            let node = format!("storage = 'g1', address = 'tcp://127.0.0.1:1', token_file = '{}'", file.display());
+            format!("[[virtual_storage]]\nname = 'v{number}'\nnode = [{{ {node} }}]")
+        };
+        Config::from_toml(&format!("{MINIMAL}\n{}", (0..101).map(storage).collect::<Vec<_>>().join("\n")))
+    };
+    read(100).unwrap();
+    assert!(read(101).unwrap_err().to_string().contains("at most 100 different files"));
 }

@@ -37,6 +37,10 @@ pub const ROUTE_KEY: &str = "quorate-route";
 pub const AGE_KEY: &str = "quorate-request-age";
 /// The number of those attempts that ended with [`Outcome::Crashed`].
 pub const CRASHES_KEY: &str = "quorate-request-crashes";
+/// Metadata of a call whose repository a router may just have created, and then discards if no write has an effect. A sidecar that does
+/// not know the path asks its service whether it accepts it.
+#[doc(hidden)]
+pub const CREATED_KEY: &str = "quorate-created";
 /// Metadata of a sidecar's response: its [`Outcome`]. In the trailers if the sidecar has ended a stream.
 pub const OUTCOME_KEY: &str = "quorate-outcome";
 /// Metadata of a read's response that the sidecar has to its end. A router passes it on only as a whole, so that it can retry the read.

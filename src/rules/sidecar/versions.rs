@@ -135,6 +135,9 @@ pub struct Details {
     pub release: String,
     /// Whether its service computes digests. `None`: not known yet.
     pub has_digest: Option<bool>,
+    /// Whether it passes paths to snapshot commands.
+    #[doc(hidden)]
+    pub runs_commands: bool,
     /// When its certificates expire, in Unix seconds, by the flag that names the file.
     pub certificate_expiry: std::collections::BTreeMap<String, u64>,
     /// Its replicas that are in doubt.
@@ -166,6 +169,7 @@ impl Default for Details {
             versions: Versions::default(),
             release: "0.1.0".to_owned(),
             has_digest: None,
+            runs_commands: false,
             certificate_expiry: [].into(),
             doubts: Doubts::default(),
             log_bytes: None,

@@ -8,8 +8,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// How long [`Renewed::settled`] leaves a changed file to its writer, and the least time between two of its looks at the files.
-const SETTLE: Duration = Duration::from_millis(200);
+/// How long [`Renewed::settled`] leaves a changed file to its writer.
+pub(super) const SETTLE: Duration = Duration::from_millis(200);
 
 /// A value made from credential files, which are renewed while a process runs. It is made again when one of them has been written,
 /// replaced, or reached through another symbolic link.
@@ -25,8 +25,6 @@ struct Current<T> {
     made_from: Vec<Option<Stamp>>,
     /// Whether later files could not be used, which was logged.
     has_failed: bool,
-    /// When [`Renewed::settled`] last looked at the files.
-    checked_at: SystemTime,
 }
 
 /// One version of a regular file.
@@ -64,8 +62,7 @@ impl<T: Clone> Renewed<T> {
         let files: Vec<PathBuf> = files.into_iter().collect();
         // Read first, so that a change in between is noticed later.
         let made_from = stamps(&files);
-        let current =
-            Mutex::new(Current { value: make()?, made_from, has_failed: false, checked_at: SystemTime::UNIX_EPOCH });
+        let current = Mutex::new(Current { value: make()?, made_from, has_failed: false });
         Ok(Self { files, make: Box::new(move || make().map_err(|error| error.to_string())), current })
     }
 
@@ -77,30 +74,25 @@ impl<T: Clone> Renewed<T> {
         self.renew(&mut self.lock(), stamps)
     }
 
-    /// Like [`Renewed::get`], up to 400 ms later. Cheap enough for every call, and safe for a list of tokens or CAs, whose first
-    /// half looks valid while the second is being written.
-    #[doc(hidden)] // For the router and the daemon.
-    #[must_use]
+    /// Like [`Renewed::get`], but leaves out a change whose writer may not have finished.
     #[allow(clippy::disallowed_methods, reason = "files carry the time of day")]
-    pub fn settled(&self) -> T {
+    pub(super) fn settled(&self) -> T {
         self.settled_at(SystemTime::now())
     }
 
     fn settled_at(&self, now: SystemTime) -> T {
         // In both directions, so that a clock that was set back stops no renewal.
         let is_recent = |time| now.duration_since(time).unwrap_or_else(|ahead| ahead.duration()) < SETTLE;
-        // Locked throughout: after an idle time, a concurrent caller must not get the old value.
-        let mut current = self.lock();
-        if is_recent(current.checked_at) {
-            return current.value.clone();
-        }
-        current.checked_at = now;
-
         let stamps = stamps(&self.files);
+        let mut current = self.lock();
         if stamps.iter().flatten().any(|stamp| is_recent(stamp.modified)) {
             return current.value.clone();
         }
         self.renew(&mut current, stamps)
+    }
+
+    pub(super) fn files(&self) -> &[PathBuf] {
+        &self.files
     }
 
     fn lock(&self) -> MutexGuard<'_, Current<T>> {
@@ -115,7 +107,7 @@ impl<T: Clone> Renewed<T> {
         match (self.make)() {
             Ok(value) => {
                 tracing::info!(files = ?self.files, "renewed credentials are used from now on");
-                *current = Current { value, made_from: stamps, has_failed: false, checked_at: current.checked_at };
+                *current = Current { value, made_from: stamps, has_failed: false };
             }
             Err(error) => {
                 if !std::mem::replace(&mut current.has_failed, true) {

@@ -11,7 +11,7 @@ use crate::config::Secret;
 use aws_lc_rs::hmac;
 use std::{
     fmt::Write,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 use tonic::{Request, Status, metadata::MetadataMap, service::Interceptor};
@@ -37,26 +37,58 @@ fn unix_seconds(clock: &WallClock) -> u64 {
     clock().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-fn key(token: &str) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes())
+/// The HMAC keys of a secret's tokens. They are derived again when its file has changed.
+struct Keys {
+    secret: Secret,
+    derived: Mutex<Derived>,
+}
+
+struct Derived {
+    tokens: Arc<[String]>,
+    keys: Arc<[hmac::Key]>,
+}
+
+impl Derived {
+    fn of(tokens: Arc<[String]>) -> Self {
+        let usable = tokens.iter().filter(|token| !token.is_empty());
+        let keys = usable.map(|token| hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes())).collect();
+        Self { tokens, keys }
+    }
+}
+
+impl Keys {
+    fn of(secret: &Secret) -> Arc<Self> {
+        let derived = Mutex::new(Derived::of([secret.expose().to_owned()].into()));
+        Arc::new(Self { secret: secret.clone(), derived })
+    }
+
+    /// The first signs, and all are accepted. An empty secret has none.
+    fn current(&self) -> Arc<[hmac::Key]> {
+        let mut derived = self.derived.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(tokens) = self.secret.of_file().filter(|tokens| !Arc::ptr_eq(tokens, &derived.tokens)) {
+            *derived = Derived::of(tokens);
+        }
+        Arc::clone(&derived.keys)
+    }
 }
 
 #[derive(Clone)]
 pub(crate) struct Signer {
-    token: Secret,
+    keys: Arc<Keys>,
     clock: WallClock,
 }
 
 impl Signer {
     /// `None` for an empty secret, which would protect nothing.
     pub(crate) fn new(token: &Secret, clock: WallClock) -> Option<Self> {
-        (!token.expose().is_empty()).then(|| Self { token: token.clone(), clock })
+        (!token.expose().is_empty()).then(|| Self { keys: Keys::of(token), clock })
     }
 
     pub(crate) fn sign(&self) -> Signature {
         let now = unix_seconds(&self.clock).to_string();
         let mut value = format!("{VERSION}.");
-        for byte in hmac::sign(&key(&self.token.current()), now.as_bytes()).as_ref() {
+        let tag = self.keys.current().first().map(|key| hmac::sign(key, now.as_bytes()));
+        for byte in tag.iter().flat_map(hmac::Tag::as_ref) {
             let _ = write!(value, "{byte:02x}");
         }
         value.push('.');
@@ -137,7 +169,7 @@ impl From<AuthError> for Status {
 /// ```
 #[derive(Clone)]
 pub struct Verifier {
-    token: Secret,
+    keys: Arc<Keys>,
     clock: WallClock,
 }
 
@@ -153,7 +185,7 @@ impl Verifier {
     /// Creates a verifier with another clock.
     #[must_use]
     pub fn with_clock(token: &Secret, clock: WallClock) -> Self {
-        Self { token: token.clone(), clock }
+        Self { keys: Keys::of(token), clock }
     }
 
     /// Checks a call's metadata. The error's text equals the label of Gitaly's metric.
@@ -177,7 +209,7 @@ impl Verifier {
             return Err(AuthError::WrongVersion);
         }
         let signature = unhex(signature).ok_or(AuthError::WrongSignature)?;
-        if !self.token.accepts(|token| hmac::verify(&key(token), signed.as_bytes(), &signature).is_ok()) {
+        if !self.keys.current().iter().any(|key| hmac::verify(key, signed.as_bytes(), &signature).is_ok()) {
             return Err(AuthError::WrongSignature);
         }
         let signed: u64 = signed.parse().map_err(|_| AuthError::NoTimestamp)?;

@@ -36,6 +36,8 @@ mod frames;
 mod handshake;
 mod health;
 mod hook;
+#[doc(hidden)] // For the router and the sidecar.
+pub mod metadata_budget;
 mod mismatch;
 mod network;
 mod open_connections;

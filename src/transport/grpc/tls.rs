@@ -3,7 +3,7 @@
 
 use super::handshake::RawConnection;
 use crate::{
-    support::tls::{self, Renewed},
+    support::tls::{self, Watched},
     transport::{DialError, DialOptions, FileProblem, TlsIdentity},
 };
 use rustls::{
@@ -24,7 +24,7 @@ const HTTP2: &[u8] = b"h2";
 /// TLS settings for all `tls://` nodes. Clones share the loaded files.
 #[derive(Clone)]
 pub(super) struct Tls {
-    files: Arc<Renewed<Arc<Loaded>>>,
+    files: Arc<Watched<Arc<Loaded>>>,
     /// `None`: not needed yet.
     config: Arc<Mutex<Option<Made>>>,
     /// Name that certificates must carry, if it is not the address's host.
@@ -99,7 +99,7 @@ impl Tls {
         let files: Vec<_> = options.tls_ca.iter().chain(identity).cloned().collect();
         let name = options.tls_server_name.clone();
         let options = options.clone();
-        let files = Renewed::new(files, move || Loaded::read(&options).map(Arc::new))?;
+        let files = Watched::new(files, move || Loaded::read(&options).map(Arc::new))?;
         Ok(Self { files: Arc::new(files), config: Arc::default(), name })
     }
 

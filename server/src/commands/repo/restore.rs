@@ -16,7 +16,10 @@ use hyper::{
     HeaderMap,
     body::{Bytes, Frame},
 };
-use quorate_server::{checksum::CLUSTER_HEADER, words::count};
+use quorate_server::{
+    checksum::{CLUSTER_HEADER, COMMANDS_HEADER},
+    words::count,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     cell::Cell,
@@ -136,7 +139,12 @@ impl Restore {
     async fn check_other_path(&self, client: &Client, snapshots: &[Snapshot]) -> Result<(), Trouble> {
         let Some(path) = self.other_path.as_ref().and_then(|path| path.parse().ok()) else { return Ok(()) };
         let Err(why) = quorate_router::check_new_path(&path) else { return Ok(()) };
-        let virtual_storage = snapshots.first().map(|snapshot| snapshot.name.virtual_storage.clone());
+        let Some(Snapshot { name, .. }) = snapshots.first() else { return Ok(()) };
+        if !self.plan(client, name).await?.1.contains_key(COMMANDS_HEADER) {
+            return Ok(());
+        }
+
+        let virtual_storage = Some(name.virtual_storage.clone());
         let wanted = query([("virtual_storage", virtual_storage), ("path", self.other_path.clone())]);
         match retried("--as", async || client.get(&format!("explain?{wanted}")).await).await {
             Err(missing) if missing.exit == Exit::Usage => Err(Trouble::new(Exit::Usage, format!("--as: {why}"))),
@@ -217,7 +225,8 @@ impl Restore {
         let of_each: BTreeMap<_, _> = snapshots.iter().map(|one| (&one.name.virtual_storage, &one.name)).collect();
         let mut cluster = String::new();
         for name in of_each.into_values() {
-            cluster = self.plan(client, name).await?.1;
+            let (_, headers) = self.plan(client, name).await?;
+            headers.get(CLUSTER_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().clone_into(&mut cluster);
         }
         Ok(cluster)
     }
@@ -234,8 +243,12 @@ impl Restore {
         .await
     }
 
-    /// Finds a supervisor that would take the snapshot, and returns the request and its cluster.
-    async fn plan(&self, client: &Client, Name { virtual_storage, path }: &Name) -> Result<(String, String), Trouble> {
+    /// Finds a supervisor that would take the snapshot, and returns the request and the headers of its dry run.
+    async fn plan(
+        &self,
+        client: &Client,
+        Name { virtual_storage, path }: &Name,
+    ) -> Result<(String, HeaderMap), Trouble> {
         let path = self.other_path.clone().or(Some(path.clone()));
         let wanted = query([
             ("virtual_storage", Some(virtual_storage.clone())),
@@ -243,8 +256,7 @@ impl Restore {
             ("reason", self.reason.clone()),
         ]);
         let response = client.open("PUT", &format!("snapshot?{wanted}&dry_run=true"), Bytes::new(), "").await?;
-        let cluster = response.headers().get(CLUSTER_HEADER).and_then(|id| id.to_str().ok());
-        Ok((format!("snapshot?{wanted}"), cluster.unwrap_or_default().to_owned()))
+        Ok((format!("snapshot?{wanted}"), response.into_parts().0.headers))
     }
 
     /// Begins no further upload once one has an unknown outcome: the service may be unable to import any of them.

@@ -89,7 +89,7 @@ pub(crate) struct Address {
     /// The schema of our tables; `None`: the role's `search_path` decides.
     pub(crate) schema: Schema,
     /// The password from a file, if the URL has none.
-    password_file: Option<Arc<files::Renewed<String>>>,
+    password_file: Option<Arc<files::Watched<String>>>,
     /// The servers to try, in order; at least one.
     pub(crate) servers: Vec<ServerSocket>,
     pub(crate) last_used: Arc<Mutex<LastUsed>>,
@@ -187,8 +187,8 @@ impl Address {
     }
 }
 
-fn follow_password(file: PathBuf) -> Result<Arc<files::Renewed<String>>, StoreError> {
-    let password = files::Renewed::new([file.clone()], move || {
+fn follow_password(file: PathBuf) -> Result<Arc<files::Watched<String>>, StoreError> {
+    let password = files::Watched::new([file.clone()], move || {
         let text =
             files::read_text_file(&file).map_err(|error| format!("{} cannot be read: {error}", file.display()))?;
         match text.trim_end_matches(['\r', '\n']) {

@@ -59,7 +59,7 @@ const ALPN: &[u8] = b"postgresql";
 pub(crate) struct Tls {
     settings: Arc<Settings>,
     /// `None`: TLS is off.
-    connector: Option<Arc<tls::Renewed<MakeRustlsConnect>>>,
+    connector: Option<Arc<tls::Watched<MakeRustlsConnect>>>,
 }
 
 struct Settings {
@@ -117,7 +117,7 @@ impl Tls {
             let TlsFiles { authorities, certificate, key } = settings.files.clone();
             let named = [authorities, certificate, key].into_iter().flatten();
             let settings = Arc::clone(&settings);
-            Some(Arc::new(tls::Renewed::new(named, move || settings.connector())?))
+            Some(Arc::new(tls::Watched::new(named, move || settings.connector())?))
         };
         Ok(Tls { settings, connector })
     }
