@@ -271,7 +271,7 @@ impl ReplicationSchedule {
     /// Replaces the waiting scans of single repositories with one of all, if that is cheaper. Otherwise a replica that falls behind
     /// just after a large import would wait for minutes.
     fn merge_backlog(&mut self, now: Timestamp, of: &VirtualStorage, cost_of_one: Duration) {
-        let waiting = self.repositories.keys().filter(|(other, _)| other == of).map(|_| cost_of_one).sum();
+        let waiting: Duration = self.repositories.keys().filter(|(other, _)| other == of).map(|_| cost_of_one).sum();
         if self.virtual_storages.get(of).and_then(|whole| whole.last_cost).is_some_and(|cost| cost < waiting) {
             self.repositories.retain(|(other, _), _| other != of);
             self.many_changed(now, of);
