@@ -9,8 +9,9 @@ use quorate::{
     Error,
     config::Secret,
     rules::{
+        election::Target,
         epoch::EpochLog,
-        health::{Evidence, Hard},
+        health::{Evidence, Hard, error_tracker::Traffic},
         ids::{EpochLogId, NodeId, RepositoryId},
         quorum::WriteQuorum,
         sidecar::{
@@ -184,6 +185,28 @@ async fn replicas_in_doubt_are_reported_and_a_drain_does_not_rely_on_them() {
     assert!(world.get("/api/v1/explain?path=a").await.to_string().contains("a on g2 is in doubt"));
     assert!(!world.get("/api/v1/explain?path=b").await.to_string().contains("doubt"));
     assert!(plan_drain(&world).await["next"].is_string());
+}
+
+#[actix_web::test]
+async fn a_stall_lasts_at_the_next_primary_until_a_write_is_served() {
+    let (sidecars, world, repository) = Sidecars::start().await;
+    let (target, successor) = (Target::Id(repository), NodeId::new("v".parse().unwrap(), "g2".parse().unwrap()));
+    let step = || world.supervisor.step_at_sidecar(&target, &successor, repository);
+    sidecars.with("g2", |script| {
+        script.details.versions = Versions { min: 1, max: 2 };
+        script.details.slow_writes = [repository].into();
+    });
+    let has_write = || !world.supervisor.sidecar_details()[&successor].slow_writes.is_empty();
+    wait::until("g2 has the write", LIMIT, has_write).await;
+    assert_eq!(step(), None, "it may just take long");
+
+    let is_kept = || {
+        world.supervisor.note_unserved_call(&target, Traffic::Write, "wait for the former primary");
+        step().is_some()
+    };
+    wait::until("the stall goes on at g2", LIMIT, is_kept).await;
+    world.supervisor.note_served_call(&target, Traffic::Write);
+    assert_eq!(step(), None);
 }
 
 #[actix_web::test]
