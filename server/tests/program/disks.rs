@@ -2,12 +2,10 @@
 
 use crate::{
     patient::{ask, cluster},
-    process::until,
+    process::{IS_INSIDE, until},
     sidecars::{Client, PATH, assert_on_all_nodes_once, dev, primary, sum_of},
 };
 use std::{env, fs, path::Path, process::Command, thread};
-
-const IS_INSIDE: &str = "QUORATE_TEST_IN_MOUNT_NAMESPACE";
 
 fn run_again_in_mount_namespace() {
     let namespace = ["--map-root-user", "--mount"];

@@ -12,6 +12,8 @@ use std::{
 };
 use tempfile::TempDir;
 
+/// Set for a test that runs again in a mount namespace.
+pub(crate) const IS_INSIDE: &str = "QUORATE_TEST_IN_MOUNT_NAMESPACE";
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 /// For a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -224,7 +226,10 @@ impl Cluster {
         // Ports for three supervisors and their routers, apart from those of tests that run at the
         // same time, and below those that the system gives to connections.
         static CLUSTERS: AtomicU16 = AtomicU16::new(0);
-        let first = 20_000 + 1_000 * (CLUSTERS.fetch_add(1, Ordering::Relaxed) % 12);
+        // A test in a process of its own does not share that counter.
+        let is_apart = std::env::var_os(IS_INSIDE).is_some();
+        let range = if is_apart { 12 } else { CLUSTERS.fetch_add(1, Ordering::Relaxed) % 12 };
+        let first = 20_000 + 1_000 * range;
         let port = (first..first + 1_000)
             .step_by(20)
             .find(|port| (0..20).all(|next| TcpListener::bind(("127.0.0.1", port + next)).is_ok()));
