@@ -336,21 +336,23 @@ async fn without_digests_a_cancelled_handler_that_commits_late_leaves_no_differe
 #[tokio::test(start_paused = true)]
 async fn an_export_that_waits_in_vain_for_a_handler_is_reported_until_one_succeeds() {
     const FINDING: &str = "the handler of a call that broke off may still run after 30s";
-    let cluster = cluster_of(|habits| habits.lacks_digest = true).await;
+    let cluster = cluster_of(|habits| (habits.tells_position, habits.lacks_digest) = (true, true)).await;
     cluster.options.lock().unwrap().service_life = ServiceLife::Independent;
-    cluster.kill(2);
     cluster.restart(0).await;
-    cluster.read("a").await;
-    change(&cluster, [0], |habits| habits.commits_after = Some(Duration::from_secs(5)));
-    let shuts_down_slowly = async {
-        until("the handler commits", async || cluster.nodes[0].service.list("a").len() == 2).await;
-        change(&cluster, [0], |habits| habits.refuses_connections = true);
-        until("it is reported", async || reports(&cluster, 0, FINDING)).await;
-        change(&cluster, [0], |habits| habits.refuses_connections = false);
-    };
-    _ = tokio::join!(cluster.attempt(1, None, request("Push", "a", text("late"))), shuts_down_slowly);
+    cluster.settle("a").await;
+    change(&cluster, [0], |habits| habits.fails_after = Some(4));
+    assert_eq!(write(&cluster, "Push", "late").await, 4);
 
-    assert_eq!(cluster.read("a").await, "first,late");
+    change(&cluster, [0], |habits| habits.refuses_connections = true);
+    cluster.engine(2).command("a", Command::Resync).await.unwrap();
+    let error = cluster.engine(2).command("a", Command::CatchUp(cluster.route("a"))).await.unwrap_err();
+    assert!(error.to_string().contains(FINDING), "{error}");
+    assert!(reports(&cluster, 0, FINDING));
+
+    change(&cluster, [0], |habits| habits.refuses_connections = false);
+    // The backoff after the failed export, on the paused clock.
+    tokio::time::sleep(Duration::from_secs(150)).await;
+    cluster.settle("a").await;
     assert!(!reports(&cluster, 0, FINDING));
 }
 
