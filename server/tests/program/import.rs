@@ -2,7 +2,8 @@
 
 use crate::{
     daily::answered,
-    process::{Cluster, Node, PROGRAM, Program, ask, run, until},
+    patient,
+    process::{Node, Program, ask, run, until},
     sidecars::Client,
 };
 use quorate_blobs::proto::{Blob, blobs_client::BlobsClient};
@@ -82,12 +83,10 @@ fn a_repository_that_was_added_on_all_sidecars_is_reported_with_commands_that_le
     // No import ends while this file exists.
     let hold = tempfile::NamedTempFile::new().unwrap();
     let import = format!("--import=sh -c 'while test -e {}; do sleep 0.2; done'", hold.path().display());
-    let service = ["--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"];
-    let cluster = Cluster::start_with(&[&["--export=echo data", &import, "--remove=true"], &service[..]].concat());
+    let cluster = patient::empty_cluster(&["--export=echo data", &import, "--remove=true"]);
     let change = |command: &str| {
-        let words: Vec<_> =
-            command.split_whitespace().skip(1).chain(["--yes", "--reason=test", "--timeout=60"]).collect();
-        let (code, said, errors) = cluster.ask(&words);
+        let words: Vec<_> = command.split_whitespace().skip(1).chain(["--yes", "--reason=test"]).collect();
+        let (code, said, errors) = patient::ask(&cluster, &words);
         assert_eq!(code, 0, "{command}: {said}{errors}");
     };
     change("quorate repo add old --replica g1 --replica g2 --replica g3");
@@ -108,7 +107,7 @@ fn a_repository_that_was_added_on_all_sidecars_is_reported_with_commands_that_le
     });
     let mut explained = String::new();
     until("the step and the commands are shown", || {
-        explained = cluster.ask(&["explain", "old"]).1;
+        explained = patient::ask(&cluster, &["explain", "old"]).1;
         explained.contains("for the service's import") && explained.contains("meanwhile: ")
     });
     drop(caller);
