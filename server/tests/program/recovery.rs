@@ -224,6 +224,11 @@ fn a_retired_node_can_leave_the_file() {
     site.until_says("s1", "explain tenant-0", "Copies: 3 of 3");
 }
 
+/// The name under which the plain service keeps a tenant.
+fn file_of(tenant: &str) -> String {
+    quorate_server::checksum::hex(digest(&SHA256, tenant.as_bytes()).as_ref())
+}
+
 /// The steps of docs/guides/library-to-sidecars.md. One replica lags, which must do no harm.
 #[test]
 fn a_service_moves_from_the_library_to_sidecars() {
@@ -247,8 +252,7 @@ fn a_service_moves_from_the_library_to_sidecars() {
         let store = site.runtime.block_on(quorate_blobs::Store::open(&site.path(node).join("blobs"))).unwrap();
         for row in list.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect(line)) {
             let blobs = store.list(row["repository"].as_i64().expect(&list)).unwrap();
-            let hash = digest(&SHA256, row["path"].as_str().expect(&list).as_bytes());
-            let file: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+            let file = file_of(row["path"].as_str().expect(&list));
             let bytes: Vec<u8> = blobs.iter().flat_map(|blob| blob.encode_length_delimited_to_vec()).collect();
             fs::write(site.path(node).join(file), bytes).unwrap();
         }
@@ -258,7 +262,14 @@ fn a_service_moves_from_the_library_to_sidecars() {
     site.supervisor("s2");
     site.until_says("s2", "status", "3 of 3 healthy");
     site.change("s2", &format!("repo import {}", site.path("list.jsonl").display()));
-    until("all are verified", || site.ask("s2", "verify").0 == 0);
+    until("all nodes have the same data", || {
+        // Its exit code depends on timing: a primary goes on without a replica whose digest is late.
+        site.ask("s2", "verify");
+        tenants.iter().all(|tenant| {
+            let [first, others @ ..] = NODES.map(|node| fs::read(site.path(node).join(file_of(tenant))).ok());
+            first.is_some() && others.iter().all(|other| *other == first)
+        })
+    });
 
     site.until_in_sync("s2");
     site.change("s2", "switchover tenant-0 --to=g1");
