@@ -1,4 +1,4 @@
-//! The repositories whose calls wait or fail inside quorate, and the work of sidecars that shows no progress.
+//! The repositories whose calls wait or fail inside quorate, and the work that shows no progress.
 
 use super::problem::{LISTED_MAX, problem};
 use crate::{
@@ -54,6 +54,14 @@ pub(super) fn slow_problems(facts: &Facts) -> impl Iterator<Item = Problem> {
     all.into_iter().take(LISTED_MAX).map(|(node, slow)| {
         let level = if slow.age < SLOW_MAX { Level::Ok } else { Level::Warning };
         problem(level, slow_sentence((node, slow)), format!("quorate explain {}", quoted(&slow.path)))
+    })
+}
+
+pub(super) fn slow_moves(facts: &Facts) -> impl Iterator<Item = Problem> {
+    let slow = facts.placement.iter().flat_map(|report| &report.slow_steps);
+    slow.take(LISTED_MAX).map(|SlowWork { path, work, awaited, age }| {
+        let text = format!("The {work} of {path} has waited {} for {awaited}.", duration(millis(*age)));
+        problem(Level::Ok, text, "quorate moves".to_owned())
     })
 }
 

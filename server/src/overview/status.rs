@@ -45,6 +45,7 @@ pub(super) fn status(
     problems.extend(of_nodes(facts));
     problems.extend(sidecars::problems(facts, healthy));
     problems.extend(stalls::slow_problems(facts));
+    problems.extend(stalls::slow_moves(facts).map(|found| dated(found, facts.placement_age)));
     problems.extend(of_supervisors(supervisors));
     problems.extend(moves.into_iter().flat_map(placement::problems).map(|found| dated(found, facts.placement_age)));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));

@@ -13,14 +13,20 @@ fn target() -> Target {
     Target::Path("v".parse().unwrap(), "a".parse().unwrap())
 }
 
-/// With the repository `a` on g1 and g2, and a mover whose catch-ups never end.
-async fn with_spare_node() -> World {
+/// With the repository `a` on g1 and g2.
+async fn without_mover() -> World {
     let world = World::with_role(Role::Admin).await;
     let replicas = ["g1", "g2"].map(|name| name.parse().unwrap());
     let mut new = NewRepository::new("v".parse().unwrap(), "a".parse().unwrap(), replicas.into());
     new.assignments = new.replicas.clone();
     new.primary = "g1".parse().ok();
     world.supervisor.repository_create(&new).await.unwrap();
+    world
+}
+
+/// The same with a mover whose catch-ups never end.
+async fn with_spare_node() -> World {
+    let world = without_mover().await;
     world.supervisor.start_mover().unwrap();
     world
 }
@@ -57,6 +63,15 @@ async fn a_moving_repository_is_under_replicated_only_if_it_lacks_a_copy() {
 
     world.dies("g2");
     world.until("/api/v1/status", |status| status.to_string().contains("1 repository is under-replicated")).await;
+}
+
+#[actix_web::test]
+async fn a_move_that_waits_without_an_error_is_shown_with_its_step() {
+    let world = without_mover().await;
+    let planned = world.supervisor.plan_move(&target(), &"g2".parse().unwrap(), &"g3".parse().unwrap()).await.unwrap();
+    world.supervisor.start_moves(&"v".parse().unwrap(), &[planned]).await.unwrap();
+    let status = world.until("/api/v1/status", |status| status.to_string().contains("The move of a has waited")).await;
+    assert!(status.to_string().contains("for its start"), "{status}");
 }
 
 #[actix_web::test]

@@ -39,7 +39,7 @@ impl Stall {
     }
 }
 
-/// Work of a sidecar that has shown no progress for [`Stall::AFTER`]. It may just take long, and need not hold any call up.
+/// Work that has shown no progress for [`Stall::AFTER`]. It may just take long, and need not hold any call up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowWork {
     /// The repository's path.

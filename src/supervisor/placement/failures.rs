@@ -5,6 +5,7 @@ use crate::{
     error::Error,
     rules::{
         ids::NodeId,
+        inspection::{SlowWork, Stall},
         placement::{
             MoveReason, Stage, Step, StoredMove, Survey,
             failures::{FailedCopies, FailedCopy},
@@ -147,6 +148,23 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             stalled.insert(stored.id, why);
         }
         stalled
+    }
+
+    /// The step that `stalled_steps` has found due for some seconds, whatever holds it up.
+    pub(super) fn slow_step(&self, stored: &StoredMove) -> Option<SlowWork> {
+        let (step, since) = self.inner.placement.failures().due_steps.get(&stored.id).cloned()?;
+        let awaited = match step {
+            Step::Start(_) => "its start",
+            Step::Reclaim => "the end of a deletion on its target",
+            Step::Elect => "an election",
+            Step::HandOver(_) => "the change of its primary",
+            Step::Forget(_) => "the remaining replicas to store their generation",
+            Step::Unassign | Step::RollBack(_) | Step::End => "the database to record its next step",
+            Step::Wait(_) => return None,
+        };
+        let path = stored.repository.as_ref()?.relative_path.to_string();
+        let age = since.elapsed();
+        (age >= Stall::AFTER).then(|| SlowWork { path, work: "move".to_owned(), awaited: awaited.to_owned(), age })
     }
 
     /// Why moves that are wanted are not planned.

@@ -5,7 +5,7 @@ use crate::{
     error::Error,
     rules::{
         ids::{NodeId, RelativePath, Storage, VirtualStorage},
-        inspection::RepositoryState,
+        inspection::{RepositoryState, SlowWork},
         placement::{Delay, Move, NodeCondition, PlacementSettings, RebuildHalt, Stage, Step, StoredMove, Unplaced},
     },
     store::placement::{Deletion, MoveCount},
@@ -40,6 +40,9 @@ pub struct PlacementReport {
     pub halts: BTreeMap<VirtualStorage, RebuildHalt>,
     /// Why moves that are wanted are not planned, each with its attempts and its last error.
     pub stalls: Vec<String>,
+    /// The moves whose next step is late, but not yet overdue.
+    #[doc(hidden)]
+    pub slow_steps: Vec<SlowWork>,
 }
 
 /// What one node holds.
@@ -121,6 +124,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let moves =
             if records.moves.is_empty() { Vec::new() } else { self.within(store.moves_next(None, LISTED_MAX)).await? };
         let mut stalled = self.stalled_steps(&survey, &moves, records.mover.as_deref());
+        let slow_steps =
+            moves.iter().filter(|one| !stalled.contains_key(&one.id)).filter_map(|one| self.slow_step(one)).collect();
         let progress = |one: StoredMove| {
             let usual = if one.stage == Stage::Waiting { MoveState::Queued } else { MoveState::Finishing };
             let state = match survey.step_of(&one) {
@@ -154,6 +159,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             named: self.with_paths(plans.into_values().flat_map(|plan| plan.named).collect()).await?,
             halts: survey.nodes.iter().filter_map(halt).collect(),
             stalls: self.stalled_plans(&survey),
+            slow_steps,
         })
     }
 
