@@ -354,6 +354,12 @@ impl Engine {
         self.shared.repositories.disconnected(None, &peer);
     }
 
+    /// No write succeeds without this replica, so a rest after its failed snapshot would only prolong the outage.
+    #[doc(hidden)]
+    pub fn mark_needed(&self, path: &str) {
+        self.shared.attempts.end_rest(path);
+    }
+
     /// Carries out a supervisor's command.
     pub async fn command(&self, path: &str, command: Command) -> Result<(), Error> {
         let shared = &self.shared;

@@ -8,6 +8,7 @@ use futures_util::{
 use quorate::{
     Error,
     config::Secret,
+    replication::{Replication, ReplicationOptions, TransferError},
     rules::{
         election::Target,
         epoch::EpochLog,
@@ -42,6 +43,7 @@ struct Script {
     commands: Vec<Command>,
     sizes: Vec<(RepositoryId, u64)>,
     results: Vec<SupervisorMessage>,
+    needed: Vec<String>,
 }
 
 #[derive(Clone, Default)]
@@ -73,6 +75,7 @@ impl Script {
                     .map(SidecarMessage::V1)
                     .into();
             }
+            SupervisorMessage::Needed(path) => self.needed.push(path),
             SupervisorMessage::Checked(_) | SupervisorMessage::CheckFailed(_) => self.results.push(message),
             _ => {}
         }
@@ -207,6 +210,26 @@ async fn a_stall_lasts_at_the_next_primary_until_a_write_is_served() {
     wait::until("the stall goes on at g2", LIMIT, is_kept).await;
     world.supervisor.note_served_call(&target, Traffic::Write);
     assert_eq!(step(), None);
+}
+
+#[actix_web::test]
+async fn a_replica_is_told_before_its_catch_up_if_the_write_quorum_needs_it() {
+    for (dead, needed) in [(None, false), (Some("g2"), true)] {
+        let (sidecars, world, _) = Sidecars::start().await;
+        sidecars.with("g3", |script| script.details = Details::own());
+        let has_version_2 = || world.supervisor.sidecar_details().values().any(|details| details.versions.max > 1);
+        wait::until("g3 has reported", LIMIT, has_version_2).await;
+        world.write("a", &["g1", "g2"]).await;
+        if let Some(dead) = dead {
+            world.dies(dead);
+            wait::until("it is down", LIMIT, || world.supervisor.quorum_healthy().len() == 2).await;
+        }
+
+        let transfer = |_: Replication<u64>| async { Ok::<_, TransferError>(()) };
+        world.supervisor.start_replication(Arc::new(transfer), ReplicationOptions::default()).await.unwrap();
+        wait::until("g3 has its order", LIMIT, || sidecars.with("g3", |script| !script.commands.is_empty())).await;
+        assert_eq!(sidecars.with("g3", |script| !script.needed.is_empty()), needed);
+    }
 }
 
 #[actix_web::test]

@@ -176,6 +176,7 @@ impl Session<'_> {
                     send(&outgoing, &SidecarMessage::Holdings(id, found)).map_err(std::io::Error::other)
                 });
             }
+            SupervisorMessage::Needed(path) => node.engine.mark_needed(&path),
             SupervisorMessage::Checked(check) => self.end_check(check, CheckResult::Passed)?,
             SupervisorMessage::CheckFailed(check) => self.end_check(check, CheckResult::Failed)?,
             SupervisorMessage::Heartbeat { is_deciding, has_database, highest } => {

@@ -92,6 +92,12 @@ impl Attempts {
         }
     }
 
+    pub(crate) fn end_rest(&self, path: &str) {
+        if let Some(failed) = self.all().get_mut(path) {
+            failed.rest_until = Instant::now();
+        }
+    }
+
     pub(crate) fn clear(&self, path: &str) {
         self.all().remove(path);
     }

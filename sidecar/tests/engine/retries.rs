@@ -64,6 +64,21 @@ async fn writes_are_served_between_exports_that_time_out() {
     assert_eq!(*service.exports.lock().unwrap(), 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_the_write_quorum_needs_takes_no_rest_after_a_failed_export() {
+    let cluster = cluster_with(|options| options.export_timeout = Duration::from_secs(10)).await;
+    let holds_exports = &cluster.nodes[0].service.holds_exports;
+    holds_exports.send_replace(true);
+    cluster.engine(2).command("a", Command::Resync).await.unwrap();
+    failed_catch_up(&cluster).await;
+    holds_exports.send_replace(false);
+    assert!(failed_catch_up(&cluster).await.contains("--export-timeout"), "it rests");
+
+    cluster.kill(1);
+    cluster.engine(2).mark_needed("a");
+    cluster.engine(2).command("a", Command::CatchUp(cluster.route("a"))).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_on_when_the_replica_that_waited_for_an_export_is_gone() {
     let cluster = cluster_with(|_| {}).await;

@@ -208,6 +208,14 @@ impl Sidecars {
         self.with(node, |sidecar| sidecar.send(ToSidecar::Order(path.to_owned(), order)));
     }
 
+    /// If it is lost, the next order repeats it.
+    pub(crate) fn announce_need(&self, node: &NodeId, path: &str) {
+        self.with(node, |sidecar| {
+            sidecar.version().ok().filter(|version| *version >= 2)?;
+            sidecar.outgoing.as_ref()?.try_send(SupervisorMessage::Needed(path.to_owned())).ok()
+        });
+    }
+
     /// Tells the other sidecars of its virtual storage. One that misses it waits for its timeouts.
     pub(super) fn announce_silence(&self, of: &NodeId) {
         let all = self.all();

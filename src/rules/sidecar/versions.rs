@@ -80,6 +80,9 @@ pub enum SupervisorMessage {
     Checked(Check),
     /// Version 2. The sidecar asks again after a backoff.
     CheckFailed(Check),
+    /// Version 2. The write quorum of this path needs the sidecar's replica. Precedes an order to catch up.
+    #[doc(hidden)]
+    Needed(String),
     /// Any other message of version 1.
     #[serde(untagged)]
     V1(ToSidecar),
@@ -93,7 +96,7 @@ impl SupervisorMessage {
             Self::Hello { hello, .. } => Some(ToSidecar::Hello(hello)),
             Self::Heartbeat { is_deciding, .. } => Some(ToSidecar::Heartbeat { is_deciding }),
             Self::V1(message) => Some(message),
-            Self::Seen(_) | Self::Holdings(..) | Self::Checked(_) | Self::CheckFailed(_) => None,
+            Self::Seen(_) | Self::Holdings(..) | Self::Checked(_) | Self::CheckFailed(_) | Self::Needed(_) => None,
         }
     }
 }

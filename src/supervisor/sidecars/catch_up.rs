@@ -48,6 +48,12 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
 
         let path = facts.relative_path.to_string();
+        let healthy = self.quorum_healthy();
+        let others = facts.up_to_date().into_iter().filter(|other| other != storage && healthy.contains(&node(other)));
+        if others.count() < route.copies {
+            self.inner.sidecars.announce_need(&node(storage), &path);
+        }
+
         let command = |number| SupervisorMessage::V1(ToSidecar::Command(path, number, Command::CatchUp(route)));
         let (result, collected) = self.inner.sidecars.attempt(&node(storage), command).await;
         result.map_err(|why| {
