@@ -44,6 +44,11 @@ pub(crate) fn slow_work(details: &BTreeMap<NodeId, Details>) -> impl Iterator<It
     details.iter().flat_map(|(node, details)| details.slow_work.iter().map(move |slow| (node, slow)))
 }
 
+/// The number of repositories whose next write would wait for the first byte of a slow export.
+pub(super) fn paused(facts: &Facts) -> u64 {
+    slow_work(&facts.sidecar_details).filter(|(_, slow)| slow.work == "export").count() as u64
+}
+
 pub(crate) fn slow_sentence((node, SlowWork { path, work, awaited, age }): (&NodeId, &SlowWork)) -> String {
     format!("The {work} of {path} on {} has waited {} for {awaited}.", node.storage, duration(millis(*age)))
 }

@@ -98,9 +98,11 @@ fn headline(
         return format!("{nodes} Repositories are being counted.");
     };
     let all = count(counted.total, "repository", "repositories");
+    let paused = stalls::paused(facts);
     match counted.unavailable {
         0 if !facts.stalls.is_empty() => "Some calls are not served.".to_owned(),
         _ if counted.total == 0 => "There are no repositories yet.".to_owned(),
+        0 if paused > 0 => format!("Writes to {} of {all} pause for an export.", number(paused)),
         0 => format!("{all} can be written."),
         unavailable if unavailable == counted.total => format!("None of {all} can be written."),
         unavailable => format!("{} of {all} cannot be written. All others are served.", number(unavailable)),

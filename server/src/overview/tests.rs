@@ -196,7 +196,7 @@ fn a_drain_that_was_read_long_ago_is_shown_with_its_age_and_not_beyond_its_end()
 }
 
 #[test]
-fn slow_work_is_a_note_and_after_a_minute_a_warning() {
+fn a_slow_export_pauses_writes_and_is_a_warning_after_a_minute() {
     for (seconds, level) in [(2, Level::Ok), (600, Level::Warning)] {
         let age = Duration::from_secs(seconds);
         let mut details = Details::own();
@@ -207,8 +207,10 @@ fn slow_work_is_a_note_and_after_a_minute_a_warning() {
             age,
         });
         let sidecar_details = [(node("g2", health::Verdict::Healthy).node, details)].into();
-        let problems = build(&Facts { sidecar_details, ..facts(Vec::new()) }).data.overview.status.problems;
-        let shown = problems.iter().find(|problem| problem.text.starts_with("The export of a on g2 has waited"));
+        let facts = Facts { sidecar_details, ..facts(vec![placement("g2", &["g2", "g3"], 5)]) };
+        let status = build(&facts).data.overview.status;
+        assert_eq!(status.headline, "Writes to 1 of 5 repositories pause for an export.");
+        let shown = status.problems.iter().find(|problem| problem.text.starts_with("The export of a on g2 has waited"));
         assert_eq!(shown.unwrap().level, level);
     }
 }
