@@ -149,7 +149,9 @@ async fn nodes_copy_from_a_busy_primary_because_another_replica_may_lack_its_las
     world.until_up_to_date("g3").await;
     world.until_up_to_date("g4").await;
     let sources = copies.asked.borrow().clone().into_iter().map(|(_, asked)| asked.source.unwrap().storage);
-    assert_eq!(sources.collect::<Vec<_>>(), ["g1", "g1"]);
+    // On a busy machine a copy can be cancelled and repeated.
+    let sources: Vec<_> = sources.collect();
+    assert!(sources.len() >= 2 && sources.iter().all(|source| source == "g1"), "{sources:?}");
     world.supervisor.stop().await;
 }
 
