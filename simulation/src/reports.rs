@@ -18,8 +18,8 @@ use tonic::transport::Channel;
 const ROUNDS: usize = 4;
 /// Time after a change in which all verdicts must be right.
 const AGREED_WITHIN: Duration = Duration::from_secs(30);
-/// Time after that in which elections and copies end.
-const QUIET_AFTER: Duration = Duration::from_secs(3);
+/// Time after that in which elections and copies end, and routers forget the failed calls of the last round.
+const QUIET_AFTER: Duration = Duration::from_secs(4);
 /// How long a call may take that succeeds.
 const PATIENCE: Duration = Duration::from_secs(1);
 
