@@ -29,7 +29,7 @@ func measureEtcd(l *lab, r results) {
 		e.clients = append(e.clients, l.connect(l.address(etcdClientPort+i), etcdPut, etcdRange))
 	}
 	l.fill(e.clients[0], manyCallers)
-	for _, w := range workloads {
+	for _, w := range l.workloads() {
 		r[w.name] = l.measureLoad(e.clients[e.settle()], w, map[string][]int{"etcd": l.pids(etcdMembers...)})
 	}
 	l.measureFailovers(e, r)

@@ -10,17 +10,21 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
 )
 
 type options struct {
-	binary, service, postgres string
-	duration                  time.Duration
-	trials, port              int
-	megabytes                 int64
+	binary, former, service, postgres string
+	duration                          time.Duration
+	trials, port                      int
+	megabytes                         int64
+	rows                              *regexp.Regexp
+	keep                              bool
 }
 
 // must exits on an error, so it is only for times when no system runs.
@@ -30,6 +34,8 @@ func must[T any](value T, err error) T {
 	}
 	return value
 }
+
+func executable(name string) string { return must(filepath.Abs(must(exec.LookPath(name)))) }
 
 func version(program string) (string, error) {
 	output, err := exec.Command(program, "--version").Output()
@@ -50,6 +56,10 @@ func (o options) run(interrupt context.Context, name string, measure func(*lab, 
 	if err := context.Cause(ctx); err != nil {
 		return nil, fmt.Errorf("%s: %w; the logs are in %s", name, err, l.directory)
 	}
+	if o.keep {
+		log.Print("  the logs are in ", l.directory)
+		return r, nil
+	}
 	return r, os.RemoveAll(l.directory)
 }
 
@@ -59,6 +69,10 @@ func main() {
 	flag.DurationVar(&o.duration, "duration", 5*time.Second, "of each workload on each system")
 	flag.IntVar(&o.trials, "trials", 5, "of each kind of failover")
 	flag.IntVar(&o.port, "port", 26100, "the first of 14 ports on loopback")
+	flag.StringVar(&o.former, "former", "", "another `binary` of quorate, whose sidecars get the column \"former\"")
+	names := flag.String("systems", "", "a `list` out of "+strings.Join(systemNames(), ",")+" (default: all that can run)")
+	rows := flag.String("rows", "", "measures only the rows whose names match this `regexp`")
+	flag.BoolVar(&o.keep, "keep", false, "keeps the directories with logs and data")
 	isRebuild := flag.Bool("rebuild", false, "measures catch-ups and a rebuild of replicated files instead")
 	flag.Int64Var(&o.megabytes, "size", 10_000, "of the repository with -rebuild, in MB")
 	flag.Usage = func() {
@@ -70,7 +84,15 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
-	o.binary, o.postgres = must(filepath.Abs(must(exec.LookPath(flag.Arg(0))))), must(postgresPrograms())
+	o.rows = must(regexp.Compile(*rows))
+	if !slices.ContainsFunc(rowNames(), o.rows.MatchString) {
+		log.Fatalf("-rows: %q matches none of:\n%s", *rows, strings.Join(rowNames(), "\n"))
+	}
+	o.binary = executable(flag.Arg(0))
+	if o.former != "" {
+		o.former = executable(o.former)
+	}
+	o.postgres = must(postgresPrograms())
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
@@ -80,22 +102,20 @@ func main() {
 		must(o.run(ctx, "rebuild", measureRebuild))
 		return
 	}
-	o.service = must(exec.LookPath(filepath.Join(filepath.Dir(o.binary), "key_value")))
-	service := must(o.run(ctx, "service alone", measureService))
-	var etcd, files results
-	etcdNote, err := version("etcd")
-	if err == nil {
-		etcd = must(o.run(ctx, "etcd", measureEtcd))
-		if _, err := os.Stat("/dev/fuse"); err == nil {
-			files = must(o.run(ctx, "files", withFiles.measure))
-		} else {
-			etcdNote += fmt.Sprintf("; files are skipped (%v)", err)
-		}
-	} else {
-		etcdNote = fmt.Sprintf("etcd is skipped (%v)", err)
+	o.service = executable(filepath.Join(filepath.Dir(o.binary), "key_value"))
+	all := report{}
+	versions := quorateVersion
+	for _, s := range must(o.selectSystems(*names)) {
+		all[s.name] = must(o.run(ctx, s.title, s.measure))
 	}
-	sidecars := must(o.run(ctx, "sidecars", withSidecars.measure))
-	inProcess := must(o.run(ctx, "in process", withEngine.measure))
-	fmt.Printf("%s; %s; %d cores; -duration %v -trials %d\n", quorateVersion, etcdNote, runtime.NumCPU(), o.duration, o.trials)
-	printTables(service, etcd, sidecars, inProcess, files)
+	if all["former"] != nil {
+		versions += "; former: " + must(version(o.former))
+	}
+	if etcdVersion, err := version("etcd"); err == nil {
+		versions += "; " + etcdVersion
+	}
+	fmt.Printf("%s; %d cores; -duration %v -trials %d\n", versions, runtime.NumCPU(), o.duration, o.trials)
+	all.printFigures()
+	all.printCPU()
+	all.printRatios()
 }

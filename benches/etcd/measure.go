@@ -9,15 +9,21 @@ import (
 )
 
 const (
-	outage    = 5 * time.Second
-	outageRow = "gap in a database outage of 5 s"
+	outage = 5 * time.Second
+
+	writeRow      = "1 caller, write, p50"
+	readRow       = "1 caller, linearizable read, p50"
+	manyWritesRow = "64 callers, 64 repositories, writes"
+	manyReadsRow  = "64 callers, 64 repositories, reads"
+	killRow       = "gap after SIGKILL"
+	outageRow     = "gap in a database outage of 5 s"
 )
 
 var workloads = []workload{
-	{"1 caller, write, p50", 1, 1, false},
-	{"1 caller, linearizable read, p50", 1, 1, true},
-	{"64 callers, 64 repositories, writes", manyCallers, manyCallers, false},
-	{"64 callers, 64 repositories, reads", manyCallers, manyCallers, true},
+	{writeRow, 1, 1, false},
+	{readRow, 1, 1, true},
+	{manyWritesRow, manyCallers, manyCallers, false},
+	{manyReadsRow, manyCallers, manyCallers, true},
 	{"64 callers, 1 repository, writes (service: serially)", manyCallers, 1, false},
 	{"64 callers, 1 repository, reads", manyCallers, 1, true},
 }
@@ -25,7 +31,25 @@ var workloads = []workload{
 var faults = []struct {
 	name   string
 	signal syscall.Signal
-}{{"gap after SIGKILL", syscall.SIGKILL}, {"gap after SIGSTOP", syscall.SIGSTOP}}
+}{{killRow, syscall.SIGKILL}, {"gap after SIGSTOP", syscall.SIGSTOP}}
+
+// rowNames returns the rows of the first table.
+func rowNames() (names []string) {
+	for _, w := range workloads {
+		names = append(names, w.name)
+	}
+	for _, fault := range faults {
+		names = append(names, fault.name+", p50", fault.name+", max")
+	}
+	return append(names, ownStartRow, outageRow)
+}
+
+// wants returns whether -rows selects any of these rows.
+func (o options) wants(rows ...string) bool { return slices.ContainsFunc(rows, o.rows.MatchString) }
+
+func (o options) workloads() []workload {
+	return slices.DeleteFunc(slices.Clone(workloads), func(w workload) bool { return !o.wants(w.name) })
+}
 
 type result struct {
 	value  float64 // a latency or a gap, in milliseconds
@@ -86,6 +110,9 @@ func (l *lab) measureLoad(c client, w workload, groups map[string][]int) result 
 
 func (l *lab) measureFailovers(c cluster, r results) {
 	for _, fault := range faults {
+		if !l.wants(fault.name+", p50", fault.name+", max") {
+			continue
+		}
 		var gaps []time.Duration
 		var failed failures
 		for range l.trials {
@@ -112,7 +139,7 @@ func measureService(l *lab, r results) {
 	l.start("service", l.service, l.directory, l.address(0))
 	c := l.connect(l.address(0), servicePut, serviceGet)
 	l.fill(c, manyCallers)
-	for _, w := range workloads {
+	for _, w := range l.workloads() {
 		// Behind a sidecar the writes of one repository are serial.
 		if !w.reads {
 			w.callers = w.repositories

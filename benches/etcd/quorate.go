@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -54,9 +55,12 @@ func startQuorate(l *lab, m mode) *quorate {
 		q.repositories = 1
 		q.router.put, q.router.get = etcdPut, etcdRange
 	}
-	q.createDatabase()
+	// The supervisors start last, or they would back off from the nodes and the database.
 	for i := range nodes {
 		q.startMember(i)
+	}
+	q.createDatabase()
+	for i := range supervisors {
 		q.startSupervisor(i)
 	}
 	l.wait("`quorate check` passes", func() bool {
@@ -69,7 +73,7 @@ func (m mode) measure(l *lab, r results) {
 	q := startQuorate(l, m)
 	defer q.stopDatabase()
 	l.fill(q.router, q.repositories)
-	for _, w := range workloads {
+	for _, w := range l.workloads() {
 		if w.repositories > q.repositories {
 			continue
 		}
@@ -77,16 +81,22 @@ func (m mode) measure(l *lab, r results) {
 		groups := map[string][]int{"router": l.pids("s1"), "sidecars": l.pids(nodes...), "services": q.servicePids(nodes...)}
 		r[w.name] = l.measureLoad(q.router, w, groups)
 	}
-	if m == withFiles {
+	if m == withFiles && l.wants(ownStartRow) {
 		q.measureOwnStart(r)
 	}
 	l.measureFailovers(q, r)
+	if l.wants(outageRow) {
+		q.measureOutage(r)
+	}
+}
+
+func (q *quorate) measureOutage(r results) {
 	q.settle()
 	log.Print("  ", outageRow)
 	var failed failures
-	gap := l.gap(q.router, &failed, func() {
+	gap := q.gap(q.router, &failed, func() {
 		q.stopDatabase()
-		l.sleep(outage)
+		q.sleep(outage)
 		q.startDatabase()
 		q.settle()
 	})
@@ -115,6 +125,10 @@ func (q *quorate) createDatabase() {
 	q.startAs(q.postgresUser, "initdb", filepath.Join(q.postgres, "initdb"), "-D", "postgres", "--auth=trust", "--username=quorate")
 	q.ok(q.reap("initdb"))
 	q.startDatabase()
+	q.wait("PostgreSQL is ready", func() bool {
+		status, _ := os.ReadFile(q.path("postgres/postmaster.pid"))
+		return bytes.Contains(status, []byte("\nready"))
+	})
 }
 
 func (q *quorate) startDatabase() {
