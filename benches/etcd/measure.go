@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -40,6 +41,9 @@ func rowNames() (names []string) {
 	}
 	for _, fault := range faults {
 		names = append(names, fault.name+", p50", fault.name+", max")
+	}
+	for _, s := range bulkScenarios {
+		names = append(names, s.name+", p50", s.name+", max")
 	}
 	return append(names, ownStartRow, outageRow)
 }
@@ -80,9 +84,16 @@ func median(durations []time.Duration) time.Duration {
 
 // fill creates the repositories, and the keys that are read.
 func (l *lab) fill(c client, repositories int) {
-	for i := range repositories {
-		l.wait(repositoryPath(i)+" takes a write", func() bool { return c.write(l.ctx, i, key(i, 0)) == nil })
+	const fillers = 8
+	var callers sync.WaitGroup
+	for first := range fillers {
+		callers.Go(func() {
+			for i := first; i < repositories; i += fillers {
+				l.wait(repositoryPath(i)+" takes a write", func() bool { return c.write(l.ctx, i, key(i, 0)) == nil })
+			}
+		})
 	}
+	callers.Wait()
 }
 
 func (l *lab) measureLoad(c client, w workload, groups map[string][]int) result {
@@ -108,30 +119,38 @@ func (l *lab) measureLoad(c client, w workload, groups map[string][]int) result 
 	return result{milliseconds(median(latencies)), rate, failed.Load(), cpu}
 }
 
+// measureTrials records the p50 and the maximum of a gap, if -rows selects either.
+func (l *lab) measureTrials(r results, name string, measure func(failed *failures) time.Duration) {
+	if !l.wants(name+", p50", name+", max") {
+		return
+	}
+	var gaps []time.Duration
+	var failed failures
+	for range l.trials {
+		gap := measure(&failed)
+		if !l.ok(nil) {
+			return
+		}
+		log.Printf("  %s: %.0f ms", name, milliseconds(gap))
+		gaps = append(gaps, gap)
+	}
+	r[name+", p50"] = result{value: milliseconds(median(gaps)), failed: failed.Load()}
+	r[name+", max"] = result{value: milliseconds(slices.Max(gaps)), failed: failed.Load()}
+}
+
 func (l *lab) measureFailovers(c cluster, r results) {
 	for _, fault := range faults {
-		if !l.wants(fault.name+", p50", fault.name+", max") {
-			continue
-		}
-		var gaps []time.Duration
-		var failed failures
-		for range l.trials {
+		l.measureTrials(r, fault.name, func(failed *failures) time.Duration {
 			leader := c.settle()
 			pids := c.memberPids(leader)
-			gap := l.gap(c.survivor(leader), &failed, func() { signalAll(fault.signal, pids) })
+			gap := l.gap(c.survivor(leader), failed, func() { signalAll(fault.signal, pids) })
 			if fault.signal == syscall.SIGSTOP {
 				signalAll(syscall.SIGCONT, pids)
 			} else {
 				c.startMember(leader)
 			}
-			if !l.ok(nil) {
-				return
-			}
-			log.Printf("  %s of member %d: %.0f ms", fault.name, leader+1, milliseconds(gap))
-			gaps = append(gaps, gap)
-		}
-		r[fault.name+", p50"] = result{value: milliseconds(median(gaps)), failed: failed.Load()}
-		r[fault.name+", max"] = result{value: milliseconds(slices.Max(gaps)), failed: failed.Load()}
+			return gap
+		})
 	}
 }
 

@@ -88,6 +88,9 @@ func (m mode) measure(l *lab, r results) {
 	if l.wants(outageRow) {
 		q.measureOutage(r)
 	}
+	if m == withSidecars {
+		q.measureBulkFailovers(r)
+	}
 }
 
 func (q *quorate) measureOutage(r results) {
@@ -181,29 +184,32 @@ func (q *quorate) memberPids(i int) []int {
 }
 func (q *quorate) survivor(int) client { return q.router }
 
-// inSync returns the primary of a repository, and whether all replicas are healthy and up to date.
-func (q *quorate) inSync(supervisor string, repository int) (primary int, ok bool) {
+// get decodes a response of a supervisor's API, and returns whether there was one.
+func (q *quorate) get(supervisor, route string, data any) bool {
 	dial := func(context.Context, string, string) (net.Conn, error) {
 		return net.Dial("unix", q.path(supervisor+".sock"))
 	}
 	api := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}, Timeout: 5 * time.Second}
-	response, err := api.Get("http://localhost/api/v1/explain?path=" + repositoryPath(repository))
+	response, err := api.Get("http://localhost/api/v1/" + route)
 	if err != nil {
-		return 0, false
+		return false
 	}
 	defer response.Body.Close()
-	var body struct {
-		Data struct {
-			Primary      string
-			Availability struct{ Copies int }
-			Replicas     []struct{ Verdict string }
-		}
+	return json.NewDecoder(response.Body).Decode(&struct{ Data any }{data}) == nil
+}
+
+// inSync returns the primary of a repository, and whether all replicas are healthy and up to date.
+func (q *quorate) inSync(supervisor string, repository int) (primary int, ok bool) {
+	var explanation struct {
+		Primary      string
+		Availability struct{ Copies int }
+		Replicas     []struct{ Verdict string }
 	}
-	ok = json.NewDecoder(response.Body).Decode(&body) == nil && body.Data.Availability.Copies == len(nodes)
-	for _, replica := range body.Data.Replicas {
+	ok = q.get(supervisor, "explain?path="+repositoryPath(repository), &explanation) && explanation.Availability.Copies == len(nodes)
+	for _, replica := range explanation.Replicas {
 		ok = ok && replica.Verdict == "healthy"
 	}
-	primary = slices.Index(nodes, body.Data.Primary)
+	primary = slices.Index(nodes, explanation.Primary)
 	return max(primary, 0), ok && primary >= 0
 }
 
