@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -24,7 +23,7 @@ type options struct {
 	trials, port                      int
 	megabytes                         int64
 	rows                              *regexp.Regexp
-	keep                              bool
+	keep, counts, callgrind           bool
 }
 
 // must exits on an error, so it is only for times when no system runs.
@@ -73,6 +72,8 @@ func main() {
 	names := flag.String("systems", "", "a `list` out of "+strings.Join(systemNames(), ",")+" (default: all that can run)")
 	rows := flag.String("rows", "", "measures only the rows whose names match this `regexp`")
 	flag.BoolVar(&o.keep, "keep", false, "keeps the directories with logs and data")
+	flag.BoolVar(&o.counts, "counts", false, "counts system calls, allocations and more per call instead; needs root")
+	flag.BoolVar(&o.callgrind, "callgrind", false, "counts instructions per call instead, with valgrind")
 	isRebuild := flag.Bool("rebuild", false, "measures catch-ups and a rebuild of replicated files instead")
 	flag.Int64Var(&o.megabytes, "size", 10_000, "of the repository with -rebuild, in MB")
 	flag.Usage = func() {
@@ -84,9 +85,14 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
+	o.counts = o.counts || o.callgrind
 	o.rows = must(regexp.Compile(*rows))
-	if !slices.ContainsFunc(rowNames(), o.rows.MatchString) {
-		log.Fatalf("-rows: %q matches none of:\n%s", *rows, strings.Join(rowNames(), "\n"))
+	if !o.wants(rowNames()...) {
+		allowed := rowNames()
+		if o.counts {
+			allowed = countedRows
+		}
+		log.Fatalf("-rows: %q matches none of:\n%s", *rows, strings.Join(allowed, "\n"))
 	}
 	o.binary = executable(flag.Arg(0))
 	if o.former != "" {
@@ -115,6 +121,10 @@ func main() {
 		versions += "; " + etcdVersion
 	}
 	fmt.Printf("%s; %d cores; -duration %v -trials %d\n", versions, runtime.NumCPU(), o.duration, o.trials)
+	if o.counts {
+		all.printCounts(o)
+		return
+	}
 	all.printFigures()
 	all.printCPU()
 	all.printRatios()

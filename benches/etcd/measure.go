@@ -48,18 +48,24 @@ func rowNames() (names []string) {
 	return append(names, ownStartRow, outageRow)
 }
 
-// wants returns whether -rows selects any of these rows.
-func (o options) wants(rows ...string) bool { return slices.ContainsFunc(rows, o.rows.MatchString) }
+// wants returns whether the flags select any of these rows.
+func (o options) wants(rows ...string) bool {
+	return slices.ContainsFunc(rows, func(row string) bool {
+		return o.rows.MatchString(row) && (!o.counts || slices.Contains(countedRows, row))
+	})
+}
 
 func (o options) workloads() []workload {
 	return slices.DeleteFunc(slices.Clone(workloads), func(w workload) bool { return !o.wants(w.name) })
 }
 
 type result struct {
-	value  float64 // a latency or a gap, in milliseconds
-	rate   float64 // calls per second
-	failed int64
-	cpu    map[string]time.Duration // per call, by group of processes
+	value   float64 // a latency or a gap, in milliseconds
+	rate    float64 // calls per second
+	calls   int     // that succeeded
+	failed  int64
+	cpu     map[string]time.Duration // per call, by group of processes
+	tallies map[cell]tally           // with -counts
 }
 
 // results are those of one system, by row.
@@ -97,6 +103,13 @@ func (l *lab) fill(c client, repositories int) {
 }
 
 func (l *lab) measureLoad(c client, w workload, groups map[string][]int) result {
+	if l.counts && l.ok(nil) {
+		return l.measureCounts(c, w, groups)
+	}
+	return l.measureTimes(c, w, groups)
+}
+
+func (l *lab) measureTimes(c client, w workload, groups map[string][]int) result {
 	if !l.ok(nil) {
 		return result{}
 	}
@@ -116,7 +129,7 @@ func (l *lab) measureLoad(c client, w workload, groups map[string][]int) result 
 	for group, pids := range groups {
 		cpu[group] = (l.cpu(pids) - cpu[group]) / time.Duration(len(latencies))
 	}
-	return result{milliseconds(median(latencies)), rate, failed.Load(), cpu}
+	return result{value: milliseconds(median(latencies)), rate: rate, calls: len(latencies), failed: failed.Load(), cpu: cpu}
 }
 
 // measureTrials records the p50 and the maximum of a gap, if -rows selects either.

@@ -145,17 +145,24 @@ func (q *quorate) stopDatabase() { q.stop("postgres", syscall.SIGQUIT) }
 func (q *quorate) startSupervisor(i int) {
 	name := supervisors[i]
 	config := fmt.Appendf(nil, supervisorConfig, name, q.address(postgresPort), q.path(name+".sock"), q.address(routerPort+i), q.router.get)
+	if q.counts {
+		config = append([]byte(rareProbes), config...)
+	}
 	for i, node := range nodes {
 		config = fmt.Appendf(config, "[[virtual_storage.node]]\nstorage = %q\naddress = %q\n", node, "tcp://"+q.address(sidecarPort+i))
 	}
 	q.ok(os.WriteFile(q.path(name+".toml"), config, 0o600))
-	q.start(name, q.binary, "serve", "--config", name+".toml")
+	program := []string{q.binary}
+	if isRouter := i == 0; isRouter {
+		program = q.counted()
+	}
+	q.start(name, append(program, "serve", "--config", name+".toml")...)
 }
 
 func (q *quorate) startMember(i int) {
 	name, socket := nodes[i], "unix://"+q.path(nodes[i]+".sock")
 	_ = q.reap(name)
-	sidecar := []string{q.binary, "sidecar", "--name", name, "--listen", q.address(sidecarPort + i), "--data", q.path(name + "/quorate")}
+	sidecar := append(q.counted(), "sidecar", "--name", name, "--listen", q.address(sidecarPort+i), "--data", q.path(name+"/quorate"))
 	switch q.mode {
 	case withSidecars:
 		q.start(name, append(sidecar, "--service", socket, "--", q.service, q.path(name), socket)...)

@@ -90,11 +90,11 @@ func (q *quorate) measureReturn(row string, member int, d disk) {
 	var traffic int
 	catchUp := func() {
 		start := time.Now()
-		before := q.loopbackBytes()
+		before := q.loopbackTraffic()[bytesColumn]
 		q.startMember(member)
 		q.awaitTransfers()
 		took = time.Since(start)
-		traffic = q.loopbackBytes() - before
+		traffic = q.loopbackTraffic()[bytesColumn] - before
 	}
 	gap := absent
 	if d == emptyDisk {
@@ -119,10 +119,12 @@ func peakRSS(pids []int) string {
 	return strings.Join(peaks, ", ")
 }
 
-func (l *lab) loopbackBytes() (received int) {
+const bytesColumn, packetsColumn = 0, 1
+
+func (l *lab) loopbackTraffic() (received [2]int) {
 	table, unread := os.ReadFile("/proc/net/dev")
 	_, counters, _ := strings.Cut(string(table), " lo:")
-	_, err := fmt.Sscan(counters, &received)
+	_, err := fmt.Sscan(counters, &received[bytesColumn], &received[packetsColumn])
 	l.ok(errors.Join(unread, err))
 	return received
 }

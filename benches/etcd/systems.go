@@ -41,6 +41,8 @@ func (o options) missing(s system) error {
 	_, noEtcd := exec.LookPath("etcd")
 	_, noFuse := os.Stat("/dev/fuse")
 	switch {
+	case o.counts && !slices.Contains([]string{"etcd", "former", "sidecars"}, s.name), o.callgrind && s.name == "etcd":
+		return errors.New("it is not counted")
 	case s.name == "former" && o.former == "":
 		return errors.New("it needs -former")
 	case s.name == "files" && noFuse != nil:
