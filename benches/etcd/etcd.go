@@ -26,7 +26,7 @@ func measureEtcd(l *lab, r results) {
 	e := &etcd{lab: l}
 	for i := range etcdMembers {
 		e.startMember(i)
-		e.clients = append(e.clients, l.connect(l.address(etcdClientPort+i), etcdPut, etcdRange))
+		e.clients = append(e.clients, l.connect(l.remote(etcdClientPort+i), etcdPut, etcdRange))
 	}
 	l.fill(e.clients[0], manyCallers)
 	for _, w := range l.workloads() {
@@ -36,15 +36,16 @@ func measureEtcd(l *lab, r results) {
 }
 
 func (e *etcd) startMember(i int) {
-	url := func(port int) string { return "http://" + e.address(port) }
+	listen := func(port int) string { return "http://" + e.address(port) }
+	url := func(port int) string { return "http://" + e.remote(port) }
 	var peers []string
 	for i, name := range etcdMembers {
 		peers = append(peers, fmt.Sprint(name, "=", url(etcdPeerPort+i)))
 	}
 	_ = e.reap(etcdMembers[i])
 	e.start(etcdMembers[i], "etcd", "--name", etcdMembers[i], "--initial-cluster", strings.Join(peers, ","),
-		"--listen-client-urls", url(etcdClientPort+i), "--advertise-client-urls", url(etcdClientPort+i),
-		"--listen-peer-urls", url(etcdPeerPort+i), "--initial-advertise-peer-urls", url(etcdPeerPort+i))
+		"--listen-client-urls", listen(etcdClientPort+i), "--advertise-client-urls", url(etcdClientPort+i),
+		"--listen-peer-urls", listen(etcdPeerPort+i), "--initial-advertise-peer-urls", url(etcdPeerPort+i))
 }
 
 func (e *etcd) memberPids(i int) []int { return e.pids(etcdMembers[i]) }

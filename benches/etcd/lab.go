@@ -35,8 +35,18 @@ func (l *lab) ok(err error) bool {
 	return l.ctx.Err() == nil
 }
 
-func (l *lab) path(name string) string   { return filepath.Join(l.directory, name) }
-func (l *lab) address(offset int) string { return fmt.Sprint("127.0.0.1:", l.port+offset) }
+func (l *lab) path(name string) string { return filepath.Join(l.directory, name) }
+
+// address is where a process listens.
+func (o options) address(offset int) string { return fmt.Sprint(nearHost, ":", o.port+offset) }
+
+// remote is where other hosts reach an address.
+func (o options) remote(offset int) string {
+	if o.rtt == 0 {
+		return o.address(offset)
+	}
+	return fmt.Sprint(farHost, ":", o.port+offset)
+}
 
 func (l *lab) start(name string, command ...string) { l.startAs(nil, name, command...) }
 

@@ -19,7 +19,7 @@ import (
 
 type options struct {
 	binary, former, service, postgres string
-	duration                          time.Duration
+	duration, rtt                     time.Duration
 	trials, port                      int
 	megabytes                         int64
 	rows                              *regexp.Regexp
@@ -74,6 +74,7 @@ func main() {
 	flag.BoolVar(&o.keep, "keep", false, "keeps the directories with logs and data")
 	flag.BoolVar(&o.counts, "counts", false, "counts system calls, allocations and more per call instead; needs root")
 	flag.BoolVar(&o.callgrind, "callgrind", false, "counts instructions per call instead, with valgrind")
+	flag.DurationVar(&o.rtt, "rtt", 0, "the round trip between hosts, up to 100ms; needs root")
 	isRebuild := flag.Bool("rebuild", false, "measures catch-ups and a rebuild of replicated files instead")
 	flag.Int64Var(&o.megabytes, "size", 10_000, "of the repository with -rebuild, in MB")
 	flag.Usage = func() {
@@ -86,6 +87,9 @@ func main() {
 		os.Exit(2)
 	}
 	o.counts = o.counts || o.callgrind
+	if o.rtt < 0 || o.rtt > 100*time.Millisecond || o.rtt > 0 && (o.counts || *isRebuild) {
+		log.Fatalf("-rtt %v: allowed are 0 to 100ms, and only 0 with -counts, -callgrind or -rebuild", o.rtt)
+	}
 	o.rows = must(regexp.Compile(*rows))
 	if !o.wants(rowNames()...) {
 		allowed := rowNames()
@@ -101,6 +105,8 @@ func main() {
 	o.postgres = must(postgresPrograms())
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
 
 	quorateVersion := must(version(o.binary))
 	if *isRebuild {
@@ -109,6 +115,13 @@ func main() {
 		return
 	}
 	o.service = executable(filepath.Join(filepath.Dir(o.binary), "key_value"))
+	var hosts *network
+	var roundTrip time.Duration
+	if o.rtt > 0 {
+		hosts = must(startNetwork(o.rtt, fail))
+		roundTrip = must(o.measureRoundTrip())
+	}
+
 	all := report{}
 	versions := quorateVersion
 	for _, s := range must(o.selectSystems(*names)) {
@@ -124,6 +137,11 @@ func main() {
 	if o.counts {
 		all.printCounts(o)
 		return
+	}
+	if hosts != nil {
+		fmt.Printf("-rtt %v: %.2f ms measured while idle; in the run, packets were held for %.2f ms each way on average\n",
+			o.rtt, milliseconds(roundTrip), milliseconds(hosts.meanDelay()))
+		all.printRoundTrips(roundTrip)
 	}
 	all.printFigures()
 	all.printCPU()

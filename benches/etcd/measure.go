@@ -169,7 +169,7 @@ func (l *lab) measureFailovers(c cluster, r results) {
 
 func measureService(l *lab, r results) {
 	l.start("service", l.service, l.directory, l.address(0))
-	c := l.connect(l.address(0), servicePut, serviceGet)
+	c := l.connect(l.remote(0), servicePut, serviceGet)
 	l.fill(c, manyCallers)
 	for _, w := range l.workloads() {
 		// Behind a sidecar the writes of one repository are serial.

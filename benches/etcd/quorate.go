@@ -50,7 +50,7 @@ type quorate struct {
 }
 
 func startQuorate(l *lab, m mode) *quorate {
-	q := &quorate{lab: l, mode: m, repositories: manyCallers, router: l.connect(l.address(routerPort), servicePut, serviceGet)}
+	q := &quorate{lab: l, mode: m, repositories: manyCallers, router: l.connect(l.remote(routerPort), servicePut, serviceGet)}
 	if m == withFiles {
 		q.repositories = 1
 		q.router.put, q.router.get = etcdPut, etcdRange
@@ -127,6 +127,7 @@ func (q *quorate) createDatabase() {
 	}
 	q.startAs(q.postgresUser, "initdb", filepath.Join(q.postgres, "initdb"), "-D", "postgres", "--auth=trust", "--username=quorate")
 	q.ok(q.reap("initdb"))
+	q.ok(os.WriteFile(q.path("postgres/pg_hba.conf"), []byte("host all all 127.0.0.0/8 trust\n"), 0o600))
 	q.startDatabase()
 	q.wait("PostgreSQL is ready", func() bool {
 		status, _ := os.ReadFile(q.path("postgres/postmaster.pid"))
@@ -136,7 +137,7 @@ func (q *quorate) createDatabase() {
 
 func (q *quorate) startDatabase() {
 	q.startAs(q.postgresUser, "postgres", filepath.Join(q.postgres, "postgres"),
-		"-D", "postgres", "-h", "127.0.0.1", "-p", strconv.Itoa(q.port+postgresPort), "-k", "")
+		"-D", "postgres", "-h", nearHost, "-p", strconv.Itoa(q.port+postgresPort), "-k", "")
 }
 
 // stopDatabase is an immediate shutdown.
@@ -144,12 +145,12 @@ func (q *quorate) stopDatabase() { q.stop("postgres", syscall.SIGQUIT) }
 
 func (q *quorate) startSupervisor(i int) {
 	name := supervisors[i]
-	config := fmt.Appendf(nil, supervisorConfig, name, q.address(postgresPort), q.path(name+".sock"), q.address(routerPort+i), q.router.get)
+	config := fmt.Appendf(nil, supervisorConfig, name, q.remote(postgresPort), q.path(name+".sock"), q.address(routerPort+i), q.router.get)
 	if q.counts {
 		config = append([]byte(rareProbes), config...)
 	}
 	for i, node := range nodes {
-		config = fmt.Appendf(config, "[[virtual_storage.node]]\nstorage = %q\naddress = %q\n", node, "tcp://"+q.address(sidecarPort+i))
+		config = fmt.Appendf(config, "[[virtual_storage.node]]\nstorage = %q\naddress = %q\n", node, "tcp://"+q.remote(sidecarPort+i))
 	}
 	q.ok(os.WriteFile(q.path(name+".toml"), config, 0o600))
 	program := []string{q.binary}
