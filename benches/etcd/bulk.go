@@ -3,6 +3,7 @@ package main
 // The failover of a node that is the primary of many active repositories.
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log"
@@ -14,41 +15,118 @@ import (
 
 const (
 	bulkRepositories = 1000 // at most one page of the API
-	bulkInterval     = time.Second
-	// bulkAttempts bounds the repeats of a trial in which a node was voted down too early.
-	bulkAttempts = 3
+	roundTimeout     = 30 * time.Second
+	// Few callers complete the takeovers after a planned move, so that those overload no node.
+	warmingCallers = 16
+	// The same node is killed each time, so that neither survivor has an election penalty.
+	victim = 0
+
+	steadyRoundRow   = "1000 repositories, 64 at a time, round without a fault"
+	longestWriteRow  = "1000 repositories, 64 at a time, longest write in a failover"
+	failoverRoundRow = "1000 repositories, 64 at a time, round after the kill"
+	burstRow         = "1000 repositories, all at once, round after the kill"
 )
 
-type bulkScenario struct {
-	name string
-	// In a burst all callers write at once, instead of waiting for their turn.
-	kills, bursts bool
-}
+var bulkRows = []string{steadyRoundRow, longestWriteRow, failoverRoundRow, burstRow}
 
-var bulkScenarios = []bulkScenario{
-	{name: "1000 repositories, failover, longest paced write", kills: true},
-	{name: "1000 repositories, failover, until all are written", kills: true, bursts: true},
-	{name: "1000 repositories, no fault, until all are written", bursts: true},
-}
-
+// measureBulkFailovers comes last, because an overloaded cluster may not recover. That ends only these rows.
 func (q *quorate) measureBulkFailovers(r results) {
-	fill := sync.OnceFunc(func() { q.fill(q.router, bulkRepositories) })
-	for _, s := range bulkScenarios {
-		q.measureTrials(r, s.name, func(failed *failures) time.Duration {
-			fill()
-			// Always the same node, so that neither survivor has an election penalty.
-			const member = 0
-			for range bulkAttempts {
-				q.movePrimaries(member)
-				if gap, isValid := q.bulkGap(s, member, failed); isValid || !q.ok(nil) {
-					return gap
+	if !q.wants(trialRows(bulkRows...)...) {
+		return
+	}
+	log.Print("  creating ", bulkRepositories, " repositories")
+	q.fill(q.router, bulkRepositories)
+	var err error
+	if q.wants(trialRows(steadyRoundRow, longestWriteRow, failoverRoundRow)...) {
+		var t bulkTrials
+		err = q.runBulkTrials(&t, manyCallers)
+		r.record(steadyRoundRow, t.steady, &t.failedBefore, err)
+		r.record(longestWriteRow, t.longest, &t.failed, err)
+		r.record(failoverRoundRow, t.failover, &t.failed, err)
+	}
+	if q.wants(trialRows(burstRow)...) && err == nil {
+		var t bulkTrials
+		err = q.runBulkTrials(&t, bulkRepositories)
+		r.record(burstRow, t.failover, &t.failed, err)
+	}
+}
+
+type bulkTrials struct {
+	steady, longest, failover []time.Duration
+	failedBefore, failed      failures
+}
+
+func (q *quorate) runBulkTrials(t *bulkTrials, callersAfterKill int) error {
+	for range q.trials {
+		q.movePrimaries(victim)
+		q.startRound(make(slots, warmingCallers), bulkRepositories, &t.failedBefore).wait()
+		callers := make(slots, manyCallers)
+		steady := q.startRound(callers, bulkRepositories, &t.failedBefore).wait()
+		if steady >= roundTimeout || !q.leadsAll(victim) {
+			return errors.New("unstable before the kill")
+		}
+
+		// The kill interrupts a write of each caller.
+		pids := q.memberPids(victim)
+		interrupted := q.startRound(callers, 2*manyCallers, &t.failed)
+		signalAll(syscall.SIGKILL, pids)
+		if callersAfterKill != manyCallers {
+			callers = make(slots, callersAfterKill)
+		}
+		after := q.startRound(callers, bulkRepositories, &t.failed)
+		failover := after.wait()
+		interrupted.wait()
+		if failover >= roundTimeout {
+			return fmt.Errorf("a failover took over %v", roundTimeout)
+		}
+		q.startMember(victim)
+
+		longest := slices.Max(slices.Concat(interrupted.writes, after.writes))
+		log.Printf("  a round takes %.0f ms; after the kill, %d at a time, %.0f ms, and the longest write %.0f ms",
+			milliseconds(steady), callersAfterKill, milliseconds(failover), milliseconds(longest))
+		t.steady = append(t.steady, steady)
+		t.longest = append(t.longest, longest)
+		t.failover = append(t.failover, failover)
+	}
+	return nil
+}
+
+// slots limit the writes in flight.
+type slots chan struct{}
+
+// A round writes once to each repository, and retries until that is acknowledged.
+type round struct {
+	start   time.Time
+	running sync.WaitGroup
+	writes  []time.Duration
+}
+
+// startRound returns when the last write has begun.
+func (q *quorate) startRound(callers slots, repositories int, failed *failures) *round {
+	r := &round{start: time.Now(), writes: make([]time.Duration, repositories)}
+	for repository := range repositories {
+		callers <- struct{}{}
+		r.running.Go(func() {
+			ctx, cancel := context.WithDeadline(q.ctx, r.start.Add(roundTimeout))
+			defer cancel()
+			began := time.Now()
+			for ctx.Err() == nil {
+				err := q.router.write(ctx, repository, key(repository, 0))
+				if err == nil {
+					break
 				}
-				log.Print("  the load alone has moved a primary or outdated a replica; repeating the trial")
+				failed.record(err)
 			}
-			q.fail(errors.New(s.name + ": the cluster is not stable under this load"))
-			return 0
+			r.writes[repository] = time.Since(began)
+			<-callers
 		})
 	}
+	return r
+}
+
+func (r *round) wait() time.Duration {
+	r.running.Wait()
+	return time.Since(r.start)
 }
 
 // allInSync returns whether a query lists all repositories, each with all replicas healthy and up to date.
@@ -70,89 +148,12 @@ func (q *quorate) movePrimaries(member int) {
 	for _, node := range others {
 		q.command("priority", node, "0", "--yes")
 	}
+	for _, node := range others {
+		q.command("drain", node, "--wait", "--wait-timeout", fmt.Sprint(waitTimeout.Seconds(), "s"), "--yes")
+		q.command("undrain", node, "--yes")
+	}
 	q.wait(nodes[member]+" leads all repositories", func() bool { return q.leadsAll(member) })
 	for _, node := range others {
 		q.command("priority", node, "100", "--yes")
 	}
-}
-
-// bulkGap runs one trial, which is valid if the member leads all repositories under the load.
-func (q *quorate) bulkGap(s bulkScenario, member int, failed *failures) (gap time.Duration, isValid bool) {
-	type write struct{ began, acknowledged time.Time }
-	var mutex sync.Mutex
-	writes := make([][]write, bulkRepositories)
-	awaitWrites := func(since time.Time) {
-		q.wait("all repositories are written", func() bool {
-			mutex.Lock()
-			defer mutex.Unlock()
-			return !slices.ContainsFunc(writes, func(w []write) bool { return len(w) == 0 || w[len(w)-1].began.Before(since) })
-		})
-	}
-
-	start := time.Now()
-	burst, end := make(chan struct{}), make(chan struct{})
-	var callers sync.WaitGroup
-	for repository := range bulkRepositories {
-		callers.Go(func() {
-			phase := bulkInterval * time.Duration(repository) / bulkRepositories
-			for n, burst := 0, burst; ; n++ {
-				select {
-				case <-time.After(bulkInterval - (time.Since(start)+phase)%bulkInterval):
-				case <-burst:
-					burst = nil
-				case <-end:
-					return
-				}
-				began := time.Now()
-				for q.ok(nil) {
-					err := q.router.write(q.ctx, repository, key(repository, n))
-					if err == nil {
-						break
-					}
-					failed.record(err)
-				}
-				mutex.Lock()
-				writes[repository] = append(writes[repository], write{began, time.Now()})
-				mutex.Unlock()
-			}
-		})
-	}
-	stop := func() {
-		close(end)
-		callers.Wait()
-	}
-
-	// The first round completes the takeovers of movePrimaries, and the second is steady.
-	awaitWrites(start)
-	steady, before := time.Now(), q.router.writes.Load()
-	awaitWrites(steady)
-	log.Printf("  %.0f writes/s", float64(q.router.writes.Load()-before)/time.Since(steady).Seconds())
-	if !q.leadsAll(member) {
-		stop()
-		return 0, false
-	}
-
-	if s.kills {
-		signalAll(syscall.SIGKILL, q.memberPids(member))
-		defer q.startMember(member)
-	}
-	fault := time.Now()
-	if s.bursts {
-		close(burst)
-	}
-	awaitWrites(fault)
-	stop()
-
-	for _, ofRepository := range writes {
-		for _, w := range ofRepository {
-			// The response to an earlier write may have come from the dead node.
-			if s.bursts && !w.began.Before(fault) {
-				gap = max(gap, w.acknowledged.Sub(fault))
-				break
-			} else if !s.bursts && w.acknowledged.After(fault) {
-				gap = max(gap, w.acknowledged.Sub(w.began))
-			}
-		}
-	}
-	return gap, true
 }

@@ -40,12 +40,9 @@ func rowNames() (names []string) {
 		names = append(names, w.name)
 	}
 	for _, fault := range faults {
-		names = append(names, fault.name+", p50", fault.name+", max")
+		names = append(names, trialRows(fault.name)...)
 	}
-	for _, s := range bulkScenarios {
-		names = append(names, s.name+", p50", s.name+", max")
-	}
-	return append(names, ownStartRow, outageRow)
+	return slices.Concat(names, trialRows(bulkRows...), []string{ownStartRow, outageRow})
 }
 
 // wants returns whether the flags select any of these rows.
@@ -66,6 +63,7 @@ type result struct {
 	failed  int64
 	cpu     map[string]time.Duration // per call, by group of processes
 	tallies map[cell]tally           // with -counts
+	err     error                    // why there is no figure
 }
 
 // results are those of one system, by row.
@@ -132,38 +130,48 @@ func (l *lab) measureTimes(c client, w workload, groups map[string][]int) result
 	return result{value: milliseconds(median(latencies)), rate: rate, calls: len(latencies), failed: failed.Load(), cpu: cpu}
 }
 
-// measureTrials records the p50 and the maximum of a gap, if -rows selects either.
-func (l *lab) measureTrials(r results, name string, measure func(failed *failures) time.Duration) {
-	if !l.wants(name+", p50", name+", max") {
-		return
+// trialRows returns the rows of figures that are measured in several trials.
+func trialRows(names ...string) (rows []string) {
+	for _, name := range names {
+		rows = append(rows, name+", p50", name+", max")
 	}
-	var gaps []time.Duration
-	var failed failures
-	for range l.trials {
-		gap := measure(&failed)
-		if !l.ok(nil) {
-			return
-		}
-		log.Printf("  %s: %.0f ms", name, milliseconds(gap))
-		gaps = append(gaps, gap)
+	return rows
+}
+
+// record sums up trials. If one has failed, the rows show why instead.
+func (r results) record(name string, trials []time.Duration, failed *failures, err error) {
+	p50 := result{failed: failed.Load(), err: err}
+	longest := p50
+	if err == nil {
+		p50.value = milliseconds(median(trials))
+		longest.value = milliseconds(slices.Max(trials))
 	}
-	r[name+", p50"] = result{value: milliseconds(median(gaps)), failed: failed.Load()}
-	r[name+", max"] = result{value: milliseconds(slices.Max(gaps)), failed: failed.Load()}
+	r[name+", p50"], r[name+", max"] = p50, longest
 }
 
 func (l *lab) measureFailovers(c cluster, r results) {
 	for _, fault := range faults {
-		l.measureTrials(r, fault.name, func(failed *failures) time.Duration {
+		if !l.wants(trialRows(fault.name)...) {
+			continue
+		}
+		var gaps []time.Duration
+		var failed failures
+		for range l.trials {
 			leader := c.settle()
 			pids := c.memberPids(leader)
-			gap := l.gap(c.survivor(leader), failed, func() { signalAll(fault.signal, pids) })
+			gap := l.gap(c.survivor(leader), &failed, func() { signalAll(fault.signal, pids) })
 			if fault.signal == syscall.SIGSTOP {
 				signalAll(syscall.SIGCONT, pids)
 			} else {
 				c.startMember(leader)
 			}
-			return gap
-		})
+			if !l.ok(nil) {
+				return
+			}
+			log.Printf("  %s of member %d: %.0f ms", fault.name, leader+1, milliseconds(gap))
+			gaps = append(gaps, gap)
+		}
+		r.record(fault.name, gaps, &failed, nil)
 	}
 }
 

@@ -87,6 +87,9 @@ func (all report) printFigures() {
 			if r, ok := all[s.name][row]; ok {
 				value, format := all.figure(s.name, row)
 				cell = fmt.Sprintf(format, value)
+				if r.err != nil {
+					cell = r.err.Error()
+				}
 				failed = append(failed, fmt.Sprint(r.failed))
 			}
 			cells = append(cells, cell)
