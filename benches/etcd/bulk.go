@@ -3,6 +3,7 @@ package main
 // The failover of a node that is the primary of many active repositories.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,14 +57,19 @@ type bulkTrials struct {
 	failedBefore, failed      failures
 }
 
-func (q *quorate) runBulkTrials(t *bulkTrials, callersAfterKill int) error {
+func (q quorate) runBulkTrials(t *bulkTrials, callersAfterKill int) error {
+	// A wait that times out here must not discard the other rows of the run.
+	q.lab = new(*q.lab)
+	q.ctx, q.fail = context.WithCancelCause(q.ctx)
+	defer q.fail(nil)
+
 	for range q.trials {
 		q.movePrimaries(victim)
 		q.startRound(make(slots, warmingCallers), bulkRepositories, &t.failedBefore).wait()
 		callers := make(slots, manyCallers)
 		steady := q.startRound(callers, bulkRepositories, &t.failedBefore).wait()
 		if steady >= roundTimeout || !q.leadsAll(victim) {
-			return errors.New("unstable before the kill")
+			return cmp.Or(context.Cause(q.ctx), errors.New("unstable before the kill"))
 		}
 
 		// The kill interrupts a write of each caller.
@@ -88,7 +94,7 @@ func (q *quorate) runBulkTrials(t *bulkTrials, callersAfterKill int) error {
 		t.longest = append(t.longest, longest)
 		t.failover = append(t.failover, failover)
 	}
-	return nil
+	return context.Cause(q.ctx)
 }
 
 // slots limit the writes in flight.
