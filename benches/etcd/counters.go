@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/arch/x86/x86asm"
 	"golang.org/x/sys/unix"
 )
 
@@ -92,7 +93,7 @@ func hardwareInstructions(p *pass, pids []int) (reading, error) {
 		Type: unix.PERF_TYPE_HARDWARE, Config: unix.PERF_COUNT_HW_INSTRUCTIONS, Bits: unix.PerfBitExcludeKernel | unix.PerfBitExcludeHv,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("no hardware counter (%w); -callgrind counts those of quorate", err)
+		return nil, fmt.Errorf("no hardware counter (%w); -callgrind counts those of quorate with 1 caller", err)
 	}
 	return read, nil
 }
@@ -158,13 +159,33 @@ func functionOffsets(program string, pattern *regexp.Regexp) (map[uint64]bool, e
 	for _, symbol := range symbols {
 		if elf.ST_TYPE(symbol.Info) == elf.STT_FUNC && pattern.MatchString(symbol.Name) {
 			section := file.Sections[symbol.Section]
-			offsets[symbol.Value-section.Addr+section.Offset] = true
+			start := symbol.Value - section.Addr
+			code := make([]byte, symbol.Size)
+			if _, err := section.ReadAt(code, int64(start)); err == nil && file.Machine == elf.EM_X86_64 {
+				start += cheapProbe(code)
+			}
+			offsets[section.Offset+start] = true
 		}
 	}
 	if len(offsets) == 0 {
 		return nil, fmt.Errorf("no symbol matches `%s`: the function is inlined or renamed", pattern)
 	}
 	return offsets, nil
+}
+
+// cheapProbe returns the offset of a function's first push, branch or call, which the kernel emulates.
+// It single-steps other instructions, which takes many times as long in a virtual machine.
+func cheapProbe(code []byte) uint64 {
+	for offset := 0; ; {
+		instruction, err := x86asm.Decode(code[offset:], 64)
+		if err != nil || instruction.Op == 0 || instruction.Op == x86asm.RET {
+			return 0
+		}
+		if _, isBranch := instruction.Args[0].(x86asm.Rel); isBranch || instruction.Op == x86asm.PUSH || instruction.Op == x86asm.JMP {
+			return uint64(offset)
+		}
+		offset += instruction.Len
+	}
 }
 
 func etcdAllocations(p *pass, _ []int) (reading, error) {

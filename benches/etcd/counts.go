@@ -10,9 +10,18 @@ import (
 )
 
 // rareProbes keeps probes out of the counts, and a slowed node from being voted down.
-const rareProbes = `health = { sidecar_timeout = "0s", interval = "5s", timeout = "4s", connect_timeout = "4s" }` + "\n"
+const rareProbes = `health = { sidecar_timeout = "0s", interval = "5s", timeout = "4s", connect_timeout = "4s" }
+consensus.voter_ttl = "30s"
+consensus.vote_ttl = "30s"
+`
 
-var countedRows = []string{writeRow, readRow, manyWritesRow, manyReadsRow}
+func (o options) countedRows() []string {
+	if o.callgrind {
+		// With many callers a call takes seconds, and the count says nothing about a normal run.
+		return []string{writeRow, readRow}
+	}
+	return []string{writeRow, readRow, manyWritesRow, manyReadsRow}
+}
 
 // A count is a row of the table, with a counter for each group of processes that it applies to.
 type count struct {

@@ -28,7 +28,7 @@ func measureEtcd(l *lab, r results) {
 		e.startMember(i)
 		e.clients = append(e.clients, l.connect(l.remote(etcdClientPort+i), etcdPut, etcdRange))
 	}
-	l.fill(e.clients[0], manyCallers)
+	l.fill(e.clients[0], l.repositoriesNeeded())
 	for _, w := range l.workloads() {
 		r[w.name] = l.measureLoad(e.clients[e.settle()], w, map[string][]int{"etcd": l.pids(etcdMembers...)})
 	}

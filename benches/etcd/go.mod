@@ -3,6 +3,7 @@ module quorate.test/versus-etcd
 go 1.26.0
 
 require (
+	golang.org/x/arch v0.34.0
 	golang.org/x/sys v0.48.0
 	google.golang.org/grpc v1.86.0
 	google.golang.org/protobuf v1.36.12

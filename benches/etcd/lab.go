@@ -73,6 +73,15 @@ func (l *lab) pids(names ...string) (pids []int) {
 	return pids
 }
 
+// checkRunning fails the run if a process has exited.
+func (l *lab) checkRunning() {
+	for name, process := range l.processes {
+		if status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", process.Process.Pid)); bytes.Contains(status, []byte("(zombie)")) {
+			l.fail(fmt.Errorf("%s has exited", name))
+		}
+	}
+}
+
 func signalAll(signal syscall.Signal, pids []int) {
 	for _, pid := range pids {
 		_ = syscall.Kill(pid, signal) // It may have exited.

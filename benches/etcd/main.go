@@ -73,7 +73,7 @@ func main() {
 	rows := flag.String("rows", "", "measures only the rows whose names match this `regexp`")
 	flag.BoolVar(&o.keep, "keep", false, "keeps the directories with logs and data")
 	flag.BoolVar(&o.counts, "counts", false, "counts system calls, allocations and more per call instead; needs root")
-	flag.BoolVar(&o.callgrind, "callgrind", false, "counts instructions per call instead, with valgrind")
+	flag.BoolVar(&o.callgrind, "callgrind", false, "counts instructions of one caller's calls instead, with valgrind")
 	flag.DurationVar(&o.rtt, "rtt", 0, "the round trip between hosts, up to 100ms; needs root")
 	isRebuild := flag.Bool("rebuild", false, "measures catch-ups and a rebuild of replicated files instead")
 	flag.Int64Var(&o.megabytes, "size", 10_000, "of the repository with -rebuild, in MB")
@@ -94,7 +94,7 @@ func main() {
 	if !o.wants(rowNames()...) {
 		allowed := rowNames()
 		if o.counts {
-			allowed = countedRows
+			allowed = o.countedRows()
 		}
 		log.Fatalf("-rows: %q matches none of:\n%s", *rows, strings.Join(allowed, "\n"))
 	}

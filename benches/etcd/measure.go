@@ -48,12 +48,20 @@ func rowNames() (names []string) {
 // wants returns whether the flags select any of these rows.
 func (o options) wants(rows ...string) bool {
 	return slices.ContainsFunc(rows, func(row string) bool {
-		return o.rows.MatchString(row) && (!o.counts || slices.Contains(countedRows, row))
+		return o.rows.MatchString(row) && (!o.counts || slices.Contains(o.countedRows(), row))
 	})
 }
 
 func (o options) workloads() []workload {
 	return slices.DeleteFunc(slices.Clone(workloads), func(w workload) bool { return !o.wants(w.name) })
+}
+
+// repositoriesNeeded shortens the start of a run that measures only one caller's latency.
+func (o options) repositoriesNeeded() int {
+	if o.wants(slices.DeleteFunc(rowNames(), func(row string) bool { return row == writeRow || row == readRow })...) {
+		return manyCallers
+	}
+	return 1
 }
 
 type result struct {
@@ -178,7 +186,7 @@ func (l *lab) measureFailovers(c cluster, r results) {
 func measureService(l *lab, r results) {
 	l.start("service", l.service, l.directory, l.address(0))
 	c := l.connect(l.remote(0), servicePut, serviceGet)
-	l.fill(c, manyCallers)
+	l.fill(c, l.repositoriesNeeded())
 	for _, w := range l.workloads() {
 		// Behind a sidecar the writes of one repository are serial.
 		if !w.reads {

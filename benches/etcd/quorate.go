@@ -50,7 +50,7 @@ type quorate struct {
 }
 
 func startQuorate(l *lab, m mode) *quorate {
-	q := &quorate{lab: l, mode: m, repositories: manyCallers, router: l.connect(l.remote(routerPort), servicePut, serviceGet)}
+	q := &quorate{lab: l, mode: m, repositories: l.repositoriesNeeded(), router: l.connect(l.remote(routerPort), servicePut, serviceGet)}
 	if m == withFiles {
 		q.repositories = 1
 		q.router.put, q.router.get = etcdPut, etcdRange
@@ -64,6 +64,7 @@ func startQuorate(l *lab, m mode) *quorate {
 		q.startSupervisor(i)
 	}
 	l.wait("`quorate check` passes", func() bool {
+		l.checkRunning()
 		return exec.CommandContext(l.ctx, l.binary, "--server", l.path("s1.sock"), "check").Run() == nil
 	})
 	return q
@@ -166,7 +167,14 @@ func (q *quorate) startMember(i int) {
 	sidecar := append(q.counted(), "sidecar", "--name", name, "--listen", q.address(sidecarPort+i), "--data", q.path(name+"/quorate"))
 	switch q.mode {
 	case withSidecars:
-		q.start(name, append(sidecar, "--service", socket, "--", q.service, q.path(name), socket)...)
+		service := []string{q.service, q.path(name), socket}
+		if q.callgrind {
+			// A sidecar starts its service by way of /proc/self/exe, which would be valgrind.
+			q.start(name+"-service", service...)
+			q.start(name, append(sidecar, "--service", socket)...)
+		} else {
+			q.start(name, slices.Concat(sidecar, []string{"--service", socket, "--"}, service)...)
+		}
 	case withEngine:
 		q.start(name, q.service, q.path(name), q.address(sidecarPort+i), "--node", name)
 	case withFiles:

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"log"
 	"os"
 	"os/exec"
 	"slices"
@@ -60,7 +61,7 @@ func (o options) selectSystems(list string) (selected []system, err error) {
 			if err := o.missing(s); err == nil {
 				selected = append(selected, s)
 			} else {
-				fmt.Printf("%s is skipped: %v\n", s.name, err)
+				log.Printf("%s is skipped: %v", s.name, err)
 			}
 		}
 		return selected, nil
