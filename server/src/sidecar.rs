@@ -81,13 +81,22 @@ fn failed(why: impl Display) -> Trouble {
     Trouble::new(Exit::Wrong, why.to_string())
 }
 
+/// Takes half of the cores. The service needs the others, and threads without enough work spend their time waking each other.
+fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        builder.worker_threads(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2));
+    }
+    builder.enable_all().build()
+}
+
 /// Runs until a signal, or until the service ends.
 pub(crate) fn run(plan: Plan) -> Result<Exit, Trouble> {
     if rustix::process::getpid().is_init() {
         std::process::exit(init::run().map_err(failed)?);
     }
     let log = log::start(if plan.json_log { LogFormat::Json } else { LogFormat::Text }, "quorate-sidecar");
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(failed)?;
+    let runtime = runtime().map_err(failed)?;
     runtime.spawn(log.report_dropped());
     // On this thread, because the service is killed when the thread that started it ends.
     let ended = runtime.block_on(serve(plan));

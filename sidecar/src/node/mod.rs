@@ -38,12 +38,13 @@ mod watchdog;
 pub use upstream::connect;
 
 use crate::{
-    Body, Engine, Methods, Options, Ports, Snapshots,
+    Body, Engine, Methods, Options, Ports, Snapshots, Stream,
     front::{Front, Primary},
     service::{self, Channel},
 };
 use bytes::Bytes;
 use control::Supervisors;
+use futures_util::future::BoxFuture;
 use health::{Cause, Health};
 use http::{Request, Response, header::AUTHORIZATION};
 use hyper::{body::Incoming, server::conn::http2};
@@ -213,10 +214,18 @@ impl Sidecar {
             + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
+        Self::open_boxed(settings, service::boxed(service), snapshots)
+    }
+
+    fn open_boxed(
+        settings: Settings,
+        plain: service::Service,
+        snapshots: Option<Arc<dyn Snapshots>>,
+    ) -> io::Result<Self> {
         let Settings { name, directory, token, dial, upload_timeout, options, simulated, front } = settings;
         let disk = simulated.is_none().then(|| directory.clone());
         let (epochs, network) = simulated.map(|of| (of.epochs, of.network)).unzip();
-        let (health, plain) = (Arc::new(Health::new()), service::boxed(service));
+        let health = Arc::new(Health::new());
         let own_options = Arc::new(options.clone());
         let own = service::boxed(plain.clone().map_request(move |mut request: Request<Body>| {
             request.headers_mut().extend(own_options.authorization().map(|credential| (AUTHORIZATION, credential)));
@@ -276,6 +285,11 @@ impl Sidecar {
     where
         C: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
+        self.serve_boxed(Box::new(connection))
+    }
+
+    /// Not generic, so that the path of a call is compiled once, with this package's optimizations.
+    fn serve_boxed(&self, connection: Box<dyn Stream>) -> BoxFuture<'static, ()> {
         let (node, open) = (Arc::clone(&self.node), Arc::clone(&self.node));
         let service = self.fence.layer(tower::service_fn(move |request: Request<Incoming>| {
             let node = Arc::clone(&node);
@@ -293,13 +307,13 @@ impl Sidecar {
             .keep_alive_interval(KEEPALIVE)
             .serve_connection(TokioIo::new(WriteCoalescer::new(connection)), TowerToHyperService::new(service));
         let displaced = open.membership.identity.until_displaced();
-        async move {
+        Box::pin(async move {
             tokio::select! {
                 _ = serving => {}
                 () = open.closed() => {}
                 () = displaced => {}
             }
-        }
+        })
     }
 
     /// Leaves the cluster so that no call fails, and so that the next start needs no snapshot. Takes a second or two, and at most 30.
