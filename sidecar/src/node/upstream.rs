@@ -9,15 +9,15 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use quorate::transport::{
     DialError, DialOptions, NodeAddress,
-    grpc::{Connection, dial, never_arrived},
+    grpc::{DirectBody, DirectConnection, never_arrived},
 };
 use std::{
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 use tokio::time::Instant;
-use tonic::{Status, body::Body as GrpcBody};
-use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
+use tonic::Status;
+use tower::{BoxError, util::BoxCloneSyncService};
 
 /// Maximum pause before the next attempt to connect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
@@ -26,25 +26,26 @@ const CONNECTIONS_MAX: usize = 256;
 /// How often a call is sent again that the service has not received.
 const RESENDS_MAX: u32 = 3;
 
+/// A connection, with a counter of which each call in progress has a clone.
+type Slot = (Arc<DirectConnection>, Arc<()>);
+
 /// A service limits the streams of each connection, and open watches must not keep writes waiting. So there are as many as are needed.
 struct Pool {
     address: NodeAddress,
     options: DialOptions,
     metadata: MetadataLimit,
-    /// Each call in progress has a clone of its connection's `Arc`.
-    connections: Mutex<Vec<(Connection, Arc<()>)>>,
+    connections: Mutex<Vec<Slot>>,
 }
 
 impl Pool {
-    fn with_room(&self) -> Result<(Connection, Arc<()>), DialError> {
+    fn with_room(&self) -> Result<Slot, DialError> {
         let mut all = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_room = |(connection, calls): &&(Connection, Arc<()>)| {
-            Arc::strong_count(calls) <= connection.max_concurrent_streams() as usize
-        };
+        let has_room =
+            |(connection, calls): &&Slot| Arc::strong_count(calls) <= connection.max_concurrent_streams() as usize;
         if let Some(found) = all.iter().find(has_room).or(all.get(CONNECTIONS_MAX - 1)) {
             return Ok(found.clone());
         }
-        let new = (dial(&self.address, None, self.options.clone())?, Arc::default());
+        let new = (Arc::new(DirectConnection::new(&self.address, self.options.clone())?), Arc::default());
         all.push(new.clone());
         Ok(new)
     }
@@ -70,17 +71,18 @@ impl Pool {
 }
 
 /// A server that retires a connection with GOAWAY, as at its maximum age, refuses the calls that are on their way. They take the next one.
-async fn send(connection: Connection, request: Request<Body>) -> Result<Response<GrpcBody>, Status> {
-    let (head, body) = request.into_parts();
+async fn send(connection: Arc<DirectConnection>, request: Request<Body>) -> Result<Response<DirectBody>, Status> {
+    let (mut head, body) = request.into_parts();
+    let line = std::mem::take(&mut head.extensions).remove::<Line>();
     let (rewindable, mut body) = Rewindable::new(body);
     let mut resends = 0;
     loop {
-        if let Some(line) = head.extensions.get::<Line>() {
+        if let Some(line) = &line {
             line.set(&connection);
         }
         let began = Instant::now();
         let closings = connection.closings();
-        let refusal = match connection.clone().oneshot(Request::from_parts(head.clone(), GrpcBody::new(body))).await {
+        let refusal = match connection.call(head.clone(), body).await {
             Err(status) if resends < RESENDS_MAX && never_arrived(&status) => status,
             ended => return ended,
         };

@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use http::Request;
-use quorate::{rules::backoff::Backoff, transport::grpc::Connection};
+use quorate::{rules::backoff::Backoff, transport::grpc::DirectConnection};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -35,16 +35,19 @@ const RECHECK_FACTOR: u32 = 4;
 /// The extension of a request in which [`connect`](crate::connect) notes the connection. It stays empty for a service in this process,
 /// whose handlers end with their calls.
 #[derive(Clone, Default)]
-pub(crate) struct Line(Arc<Mutex<Option<(Connection, u64)>>>);
+pub(crate) struct Line(Arc<Mutex<Option<Attempt>>>);
+
+/// A connection, with the number of its closings before the call.
+type Attempt = (Arc<DirectConnection>, u64);
 
 impl Line {
-    fn lock(&self) -> MutexGuard<'_, Option<(Connection, u64)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Attempt>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Before each attempt.
-    pub(crate) fn set(&self, connection: &Connection) {
-        *self.lock() = Some((connection.clone(), connection.closings()));
+    pub(crate) fn set(&self, connection: &Arc<DirectConnection>) {
+        *self.lock() = Some((Arc::clone(connection), connection.closings()));
     }
 
     pub(super) fn is_remote(&self) -> bool {

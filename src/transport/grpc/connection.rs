@@ -103,16 +103,6 @@ impl Connection {
         self.shared.advertised.max_streams()
     }
 
-    /// How many connections to a single address have ended or got GOAWAY.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn closings(&self) -> u64 {
-        match &self.route {
-            Route::One(single) => single.connector().open().closings(),
-            Route::Many(_) => 0,
-        }
-    }
-
     pub(super) fn advertised(&self) -> Arc<Advertised> {
         Arc::clone(&self.shared.advertised)
     }
@@ -188,7 +178,7 @@ impl Shared {
 
 /// Returns the call's correlation id; creates one if it has none. The header is marked as sensitive to keep it out of
 /// HTTP/2's header compression table, where it would displace headers that repeat.
-fn correlate(headers: &mut HeaderMap) -> String {
+pub(super) fn correlate(headers: &mut HeaderMap) -> String {
     const KEY: HeaderName = HeaderName::from_static(CORRELATION_ID_KEY);
     if let Some(value) = headers.get_mut(KEY)
         && let Ok(id) = value.to_str().map(str::to_owned)

@@ -29,6 +29,7 @@ mod connection;
 mod connector;
 mod control;
 mod credentials;
+mod direct;
 mod fence;
 #[cfg(feature = "backchannel")]
 mod forward;
@@ -60,6 +61,8 @@ pub(crate) use calls_in_progress::CallsInProgress;
 pub use classify::never_arrived;
 pub use codec::{BytesCodec, BytesDecoder, BytesEncoder};
 pub use connection::Connection;
+#[doc(hidden)] // For the sidecar.
+pub use direct::{DirectBody, DirectConnection};
 pub use handshake::{Handshaker, RawConnection, RawIo};
 pub use hook::{CORRELATION_ID_KEY, Call, CallHook, Propagate, TraceParent};
 pub use network::Network;
@@ -208,19 +211,12 @@ impl GrpcTransport {
 
     fn endpoint(&self, address: &NodeAddress) -> Result<Endpoint, DialError> {
         let settings = |source| DialError::Settings { address: address.clone(), source };
-        let (scheme, authority) = match address.place() {
-            // The authority that servers on Unix sockets expect. The connector knows the path.
-            AddressParts::Unix { .. } => ("http", "localhost".to_owned()),
-            AddressParts::Tcp { host, port } | AddressParts::Dns { host, port } => {
-                ("http", format!("{}:{port}", bracketed(host)))
-            }
-            AddressParts::Tls { host, port } => ("https", format!("{}:{port}", bracketed(host))),
-        };
         // The connector makes the TLS session. The origin tells tonic the scheme without starting TLS a second time.
-        let origin = format!("{scheme}://{authority}").parse();
+        let origin = origin(address)?;
+        let authority = origin.authority().map_or("", http::uri::Authority::as_str);
         let mut endpoint = Endpoint::from_shared(format!("http://{authority}"))
             .map_err(|error| settings(Box::new(error)))?
-            .origin(origin.map_err(|error: http::uri::InvalidUri| settings(Box::new(error)))?)
+            .origin(origin)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_max_header_list_size(METADATA_MAX)
             .http2_max_concurrent_reset_streams(CANCELLED_MAX)
@@ -383,6 +379,19 @@ impl Transport for GrpcTransport {
     ) -> BoxStream<'static, Result<FromSidecar, String>> {
         control::open(connection.get_ref().clone().surviving(), messages)
     }
+}
+
+fn origin(address: &NodeAddress) -> Result<http::Uri, DialError> {
+    let (scheme, authority) = match address.place() {
+        // The authority that servers on Unix sockets expect. The connector knows the path.
+        AddressParts::Unix { .. } => ("http", "localhost".to_owned()),
+        AddressParts::Tcp { host, port } | AddressParts::Dns { host, port } => {
+            ("http", format!("{}:{port}", bracketed(host)))
+        }
+        AddressParts::Tls { host, port } => ("https", format!("{}:{port}", bracketed(host))),
+    };
+    http::Uri::try_from(format!("{scheme}://{authority}"))
+        .map_err(|error| DialError::Settings { address: address.clone(), source: Box::new(error) })
 }
 
 fn bracketed(host: &str) -> String {
