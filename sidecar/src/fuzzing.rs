@@ -63,7 +63,7 @@ async fn transcode(mut from: Framed, content: Content, version: u32, spool: &Spo
         to.write_message_head(&head).await?;
         for mut entry in entries {
             assert!(size(&entry) > 0);
-            for payload in crate::store::payloads(&mut entry) {
+            for payload in crate::store::payloads_mut(&mut entry) {
                 payload.checksum.take_if(|_| version == 1);
                 payload.end().headers();
             }

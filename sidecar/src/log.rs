@@ -3,9 +3,10 @@
 use crate::{
     engine::Shared,
     mailbox::Event,
+    options::ServiceLife,
     payload::Payload,
-    protocol::{Entry, RequestId, Stored},
-    store::{Head, Lease, Store, Trim, Unreadable, is_damage, payloads},
+    protocol::{Durable, Entry, RequestId, Stored},
+    store::{Change, Head, Lease, Store, Trim, Unreadable, is_damage, payloads},
 };
 use futures_util::TryStreamExt as _;
 use std::{io, ops::Range, sync::Arc};
@@ -17,20 +18,19 @@ pub(crate) struct Log {
     lease: Option<Lease>,
     /// The entry that the current step has appended, unless it has files. Replicas get it next.
     appended: Option<Entry<Payload>>,
-    /// Whether the current step has stored an intent that the protocol has not asked for yet.
-    is_intent_early: bool,
 }
 
 impl Log {
     pub(crate) fn new(shared: Arc<Shared>, path: Arc<str>) -> Self {
-        Self { shared, path, head: Head::default(), lease: None, appended: None, is_intent_early: false }
+        Self { shared, path, head: Head::default(), lease: None, appended: None }
     }
 
     /// Must precede all other accesses.
     pub(crate) async fn load(&mut self) -> io::Result<Stored> {
         self.lease = Some(self.shared.store.lease()?);
+        let path = Arc::clone(&self.path);
         let stored;
-        (self.head, stored) = self.alone(|store, path, _| store.load(path)).await?;
+        (self.head, stored) = self.shared.batches.run(move |store| store.load(&path)).await?;
         Ok(stored)
     }
 
@@ -40,43 +40,45 @@ impl Log {
         work: impl FnOnce(&Store, &str, &mut Head) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         self.appended = None;
-        self.access(false, work).await
-    }
-
-    async fn access<T: Send + 'static>(
-        &mut self,
-        is_small: bool,
-        work: impl FnOnce(&Store, &str, &mut Head) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<T> {
         let (path, mut head) = (Arc::clone(&self.path), std::mem::take(&mut self.head));
         let work = move |store: &Store| Ok((work(store, &path, &mut head)?, head));
         let done;
-        (done, self.head) =
-            if is_small { self.shared.batches.run(work).await } else { self.shared.blocking(work).await }?;
+        (done, self.head) = self.shared.blocking(work).await?;
         Ok(done)
     }
 
-    /// A request that is not in the table is nearly always executed, so the same access stores its intent. That is safe: a needless
-    /// intent can only make the replica uncertain, if the process dies before [`Log::end_step`].
-    pub(crate) async fn find(&mut self, id: RequestId) -> io::Result<Option<Payload>> {
-        let find = move |store: &Store, path: &str, head: &mut Head| match store.response(head.log, id)? {
-            None if !head.has_intent() => store.set_intent(path, head, true).map(|()| (None, true)),
-            row => Ok((row, false)),
-        };
-        let (row, has_stored_intent) = self.access(true, find).await?;
-        self.is_intent_early |= has_stored_intent;
-        match row {
+    /// The change must have the head.
+    async fn commit(&self, change: Change) -> io::Result<()> {
+        self.shared.batches.commit(change).await?;
+        self.shared.store.forget_intent(&self.path, &self.head)
+    }
+
+    pub(crate) async fn persist(&self, durable: &Durable) -> io::Result<()> {
+        self.commit(self.shared.store.durable_change(&self.path, &self.head, durable)?).await
+    }
+
+    pub(crate) async fn find(&self, id: RequestId) -> io::Result<Option<Payload>> {
+        let log = self.head.log;
+        if !self.shared.store.may_have_response(log, id)? {
+            return Ok(None);
+        }
+        match self.shared.batches.run(move |store| store.response(log, id)).await? {
             Some(response) => intact_or_lost(&self.shared, &self.path, response).await.map(Some),
             None => Ok(None),
         }
     }
 
     pub(crate) async fn set_intent(&mut self, has_intent: bool) -> io::Result<()> {
-        self.is_intent_early = false;
         if self.head.has_intent() == has_intent {
             return Ok(());
         }
-        self.access(true, move |store, path, head| store.set_intent(path, head, has_intent)).await
+        // The handlers of an independent service can outlive the witness, and only the intent tells the next process to wait for them.
+        let is_witness_enough = has_intent && self.shared.options.service_life != ServiceLife::Independent;
+        if is_witness_enough && self.shared.store.note_intent(&self.path, &mut self.head)? {
+            return Ok(());
+        }
+        let change = Change::intent(&self.path, &mut self.head, has_intent)?;
+        self.commit(change).await
     }
 
     pub(crate) async fn append(&mut self, mut entry: Entry<Payload>) -> io::Result<()> {
@@ -87,25 +89,29 @@ impl Log {
                 write.request.clear_content();
             }
         }
-        let (now, is_small) = (self.shared.now(), payloads(&mut entry).all(|payload| payload.file.is_none()));
-        self.appended = is_small.then(|| entry.clone());
-        self.access(is_small, move |store, path, head| store.append(path, head, now, entry)).await
+        let change = Change::entry(&self.path, &mut self.head, self.shared.now(), &entry)?;
+        if payloads(&entry).any(|payload| payload.file.is_some()) {
+            self.alone(move |store, _, head| store.keep_bodies(head.log, &entry)).await?;
+        } else {
+            self.appended = Some(entry);
+        }
+        self.commit(change).await
     }
 
     /// `None`: one of them is unreadable, and is [given up](give_up).
     pub(crate) async fn entries(&mut self, indexes: Range<u64>) -> io::Result<Option<Vec<Entry<Payload>>>> {
+        let log = self.head.log;
         let entries = match &self.appended {
             _ if indexes.is_empty() => Ok(Vec::new()),
             Some(last) if indexes == (last.position.index..last.position.index + 1) => Ok(vec![last.clone()]),
-            _ => self.access(false, |store, _, head| store.entries(head.log, indexes)).await?,
+            _ => self.shared.blocking(move |store| store.entries(log, indexes)).await?,
         };
         Ok(entries.map_err(|unreadable| give_up(&self.shared, &self.path, unreadable)).ok())
     }
 
     /// All effects of an input are carried out.
-    pub(crate) async fn end_step(&mut self) -> io::Result<()> {
+    pub(crate) fn end_step(&mut self) {
         self.appended = None;
-        if self.is_intent_early { self.set_intent(false).await } else { Ok(()) }
     }
 }
 

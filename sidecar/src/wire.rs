@@ -15,7 +15,7 @@ use crate::{
     payload::{CHUNK, Payload, Spool},
     protocol::{Claim, Entry, Message, RequestId, SnapshotHeader, Standing, WINDOW},
     service::quarantine::CrashNotice,
-    store::payloads,
+    store::{payloads, payloads_mut},
     throttle::Throttle,
 };
 use futures_util::{TryStreamExt as _, future::OptionFuture};
@@ -130,7 +130,12 @@ pub(crate) enum Signal {
 pub(crate) struct ExportFailed(String);
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
+    encode_after(&[], value)
+}
+
+pub(crate) fn encode_after(prefix: &[u8], value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(2_048);
+    bytes.extend(prefix);
     ciborium::into_writer(value, &mut bytes).map_err(io::Error::other)?;
     Ok(bytes)
 }
@@ -224,11 +229,11 @@ impl Framed {
         if self.version == 1 { self.write(&(&head.path, &head.message)).await } else { self.write(head).await }
     }
 
-    pub(crate) async fn write_entry(&mut self, mut entry: Entry<Payload>, rate: Option<&Throttle>) -> io::Result<()> {
+    pub(crate) async fn write_entry(&mut self, entry: Entry<Payload>, rate: Option<&Throttle>) -> io::Result<()> {
         let frame = encode(&entry)?;
         OptionFuture::from(rate.map(|rate| rate.pass(frame.len()))).await;
         self.write_bytes(&frame).await?;
-        for payload in payloads(&mut entry) {
+        for payload in payloads(&entry) {
             self.write_body(payload, rate).await?;
         }
         Ok(())
@@ -248,7 +253,7 @@ impl Framed {
         let mut entries = Vec::new();
         for _ in 0..count {
             let mut entry = self.read().await?;
-            for payload in payloads(&mut entry) {
+            for payload in payloads_mut(&mut entry) {
                 self.read_body(spool, payload).await?;
             }
             entries.push(entry);

@@ -174,7 +174,7 @@ impl Driver {
             wake = self.step(&mut replica, input).await?;
             self.watch_catch_up(&replica);
             self.report_doubt(replica.state());
-            self.log.end_step().await?;
+            self.log.end_step();
             told.into_iter().for_each(|told| _ = told.send(()));
             if self.shared.now().since(reported) >= REPORT_INTERVAL {
                 reported = self.shared.now();
@@ -234,8 +234,8 @@ impl Driver {
         if durable.doubt.is_none() || durable.fence != self.durable.fence {
             self.shared.findings.clear(&self.path, &self.shared.name, Kind::Blocked);
         }
-        self.durable = durable.clone();
-        self.log.alone(move |store, path, head| store.persist(path, head, &durable)).await
+        self.durable = durable;
+        self.log.persist(&self.durable).await
     }
 
     /// The input for an event, with who waits for it.

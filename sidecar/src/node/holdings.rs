@@ -66,7 +66,7 @@ fn load(store: &Store, paths: Vec<String>) -> io::Result<Vec<Holding>> {
         Ok(Holding {
             path,
             position: head.data_position().or(stored.durable.inherited),
-            is_certain: stored.durable.doubt.is_none() && !stored.has_intent,
+            is_certain: stored.durable.doubt.is_none() && stored.extent_of_crash().is_none(),
             claim: stored.durable.fence,
             has_size: false,
             predates_recovery: false,

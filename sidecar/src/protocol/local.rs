@@ -79,18 +79,26 @@ fn may_lead_to(position: Position, target: Position) -> bool {
     position == target || (position.index < target.index && position.epoch <= target.epoch)
 }
 
+impl Stored {
+    /// What the end of the last process has put in doubt.
+    pub(crate) fn extent_of_crash(&self) -> Option<Extent> {
+        let Stored { durable, has_intent, has_rebooted, .. } = self;
+        match *has_rebooted && durable.is_unsynced {
+            true => Some(Extent::LogEnd),
+            false => has_intent.then_some(Extent::NextWrite),
+        }
+    }
+}
+
 impl<B: Clone> Local<B> {
     pub(super) fn open(name: Storage, stored: Stored, context: Option<Context<B>>, seed: u64) -> Self {
-        let Stored { mut durable, history, has_intent, has_rebooted } = stored;
+        let of_crash = stored.extent_of_crash();
+        let Stored { mut durable, history, .. } = stored;
         let is_inspected = context.is_some();
         let context = context.unwrap_or(Context::new(|_| Purpose::Write));
 
         // Version 1 did not store what its doubts were about.
         let mut extent = context.extent.or(durable.doubt.map(|_| Extent::Data));
-        let of_crash = match has_rebooted && durable.is_unsynced {
-            true => Some(Extent::LogEnd),
-            false => has_intent.then_some(Extent::NextWrite),
-        };
         if of_crash.is_some() {
             durable.doubt.get_or_insert(Doubt::Uncertain);
             extent = extent.max(of_crash);

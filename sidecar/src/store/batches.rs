@@ -1,7 +1,8 @@
-//! Runs the small reads and commits of all repositories together, because waking a thread costs more than one of them. They stay off the
-//! runtime's threads all the same: a stalled disk must not keep the sidecar from responding to probes.
+//! Runs the small reads and changes of all repositories together, because waking a thread and committing cost more than one of them. They
+//! stay off the runtime's threads all the same: a stalled disk must not keep the sidecar from responding to probes.
 
-use super::Store;
+use super::{Change, Store};
+use futures_util::future::join;
 use std::{io, sync::Arc};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -11,27 +12,26 @@ use tokio::{
 /// Maximum number of jobs in one batch, and of those that wait for the next.
 const JOBS_MAX: usize = 256;
 
-/// Returns what passes its result on. That runs on the runtime, which spares a wake-up for each job.
-type Job = Box<dyn FnOnce(&Store) -> Box<dyn FnOnce() + Send> + Send>;
+/// Passes a result on. It runs on the runtime, which spares a wake-up for each job.
+type PassOn = Box<dyn FnOnce() + Send>;
 
-pub(crate) struct Batches(mpsc::Sender<Job>);
+enum Job {
+    Read(Box<dyn FnOnce(&Store) -> PassOn + Send>),
+    Commit(Change, oneshot::Sender<io::Result<()>>),
+}
+
+pub(crate) struct Batches {
+    quick: mpsc::Sender<Job>,
+    /// Changes that share an fsync, which must delay no others.
+    synced: mpsc::Sender<Job>,
+}
 
 impl Batches {
     /// With the task that serves them.
     pub(crate) fn new(store: Arc<Store>) -> (Self, impl Future<Output = ()>) {
-        let (sender, mut jobs) = mpsc::channel::<Job>(JOBS_MAX);
-        let task = async move {
-            while let Some(first) = jobs.recv().await {
-                // Other repositories may be ready, too.
-                yield_now().await;
-                let others = std::iter::from_fn(|| jobs.try_recv().ok());
-                let (batch, store) =
-                    (Vec::from_iter([first].into_iter().chain(others).take(JOBS_MAX)), Arc::clone(&store));
-                let results = quorate::elsewhere(move || Vec::from_iter(batch.into_iter().map(|job| job(&store))));
-                results.await.into_iter().flatten().for_each(|pass_on| pass_on());
-            }
-        };
-        (Self(sender), task)
+        let (quick, quick_jobs) = mpsc::channel(JOBS_MAX);
+        let (synced, synced_jobs) = mpsc::channel(JOBS_MAX);
+        (Self { quick, synced }, async move { _ = join(serve(&store, quick_jobs), serve(&store, synced_jobs)).await })
     }
 
     /// The work must not sync, or it would delay all repositories.
@@ -40,11 +40,54 @@ impl Batches {
         work: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (sender, result) = oneshot::channel();
-        let job: Job = Box::new(|store| {
+        let job = Job::Read(Box::new(|store| {
             let done = work(store);
             Box::new(|| drop(sender.send(done)))
+        }));
+        _ = self.quick.send(job).await;
+        result.await.map_err(panicked)?
+    }
+
+    pub(crate) async fn commit(&self, change: Change) -> io::Result<()> {
+        let (sender, result) = oneshot::channel();
+        let queue = if change.needs_sync { &self.synced } else { &self.quick };
+        _ = queue.send(Job::Commit(change, sender)).await;
+        result.await.map_err(panicked)?
+    }
+}
+
+fn panicked(_: oneshot::error::RecvError) -> io::Error {
+    io::Error::other("an access to the log has panicked")
+}
+
+async fn serve(store: &Arc<Store>, mut jobs: mpsc::Receiver<Job>) {
+    while let Some(first) = jobs.recv().await {
+        // Other repositories may be ready, too.
+        yield_now().await;
+        let mut reads = Vec::new();
+        let mut changes = Vec::new();
+        let mut committers = Vec::new();
+        for job in [first].into_iter().chain(std::iter::from_fn(|| jobs.try_recv().ok())).take(JOBS_MAX) {
+            match job {
+                Job::Read(read) => reads.push(read),
+                Job::Commit(change, committer) => {
+                    changes.push(change);
+                    committers.push(committer);
+                }
+            }
+        }
+
+        let store = Arc::clone(store);
+        let change = changes.into_iter().reduce(Change::merge);
+        let done = quorate::elsewhere(move || {
+            let results = Vec::from_iter(reads.into_iter().map(|read| read(&store)));
+            (results, change.map_or(Ok(()), |change| store.apply(change)))
         });
-        _ = self.0.send(job).await;
-        result.await.map_err(|_| io::Error::other("an access to the log has panicked"))?
+        let Ok((results, committed)) = done.await else { continue };
+        results.into_iter().for_each(|pass_on| pass_on());
+        let committed = committed.map_err(Arc::new);
+        for committer in committers {
+            _ = committer.send(committed.clone().map_err(|error| io::Error::new(error.kind(), error)));
+        }
     }
 }

@@ -25,6 +25,8 @@ use std::{
 const SWEPT_MAX: usize = 100_000;
 /// Maximum number of entries that are deleted in one commit.
 const BATCH: u64 = 1_000;
+/// The same for responses. That commit reads each of them, while writes wait.
+const EXPIRED_BATCH: usize = 64;
 /// Responses up to this size are kept even on a disk that is nearly full.
 const SMALL_RESPONSE: u64 = 4_096;
 
@@ -72,14 +74,19 @@ impl Sweeper {
         let before = |age| millis(Timestamp(now.0.saturating_sub(age)));
         let range =
             |tag, from: u64, until: u64| key(tag, &[&from.min(until).to_be_bytes()])..key(tag, &[&until.to_be_bytes()]);
+        let mut expired = Vec::new();
         for row in records.range(range(b'x', self.responses_from, before(REQUEST_TTL))).take(SWEPT_MAX) {
             let (listed, _) = row?;
             self.responses_from = number(&listed, 1);
             let record = key(b'r', &[&listed[9..]]);
             // The commit reads the row for the tally, and must not wait for the disk while it blocks others.
             records.contains(&record)?;
-            store.delete(&record, &listed)?;
+            expired.push((record, listed.to_vec()));
+            if expired.len() == EXPIRED_BATCH {
+                store.delete(std::mem::take(&mut expired))?;
+            }
         }
+        store.delete(expired)?;
         self.shed_responses(store, room.shortfall(Need::Retention))?;
 
         let mut trims = BTreeMap::<String, Trim>::new();
@@ -145,19 +152,23 @@ impl Head {
 }
 
 impl Store {
-    fn delete(&self, record: &[u8], listed: &[u8]) -> io::Result<()> {
+    /// Takes the key of each record, with that in its list by age.
+    fn delete(&self, keys: Vec<(Vec<u8>, Vec<u8>)>) -> io::Result<()> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let (records, listed): (Vec<_>, Vec<_>) = keys.into_iter().unzip();
         let mut batch = Batch::default();
-        batch.remove(record.to_vec());
-        batch.remove(listed.to_vec());
+        records.iter().cloned().chain(listed).for_each(|key| batch.remove(key));
         self.records()?.commit(batch)?;
-        self.delete_bodies(&[record.to_vec()])
+        self.delete_bodies(&records)
     }
 
     /// For an entry of a replaced log, which the sweep and a removal may find at the same time.
     fn delete_entry(&self, record: &[u8], listed: &[u8], size: u64) -> io::Result<()> {
         let _alone = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
         if self.records()?.contains(listed)? {
-            self.delete(record, listed)?;
+            self.delete(vec![(record.to_vec(), listed.to_vec())])?;
             self.records()?.bytes.fetch_sub(size, Ordering::Relaxed);
         }
         Ok(())

@@ -17,9 +17,11 @@
 //! Times are on a clock that runs only while the store is open. A step of the wall clock would let responses expire before their retries.
 
 mod batches;
+mod change;
 mod damage;
 mod end;
 mod expiry;
+mod filter;
 mod fjall_files;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
@@ -38,6 +40,7 @@ mod released_tests;
 mod tests;
 
 pub(crate) use batches::Batches;
+pub(crate) use change::Change;
 pub(crate) use damage::{classify, damaged, is_damage};
 pub(crate) use expiry::{Sweeper, Trim};
 pub(crate) use head::Head;
@@ -107,7 +110,10 @@ pub(crate) struct Store {
 }
 
 fn key(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    [&[tag][..]].iter().chain(parts).flat_map(|part| part.iter().copied()).collect()
+    let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
+    key.push(tag);
+    parts.iter().for_each(|part| key.extend_from_slice(part));
+    key
 }
 
 fn entry_key(log: u64, index: u64) -> Vec<u8> {
@@ -128,7 +134,11 @@ fn millis(time: Timestamp) -> u64 {
 }
 
 /// The request and the response of an entry.
-pub(crate) fn payloads(entry: &mut Entry<Payload>) -> impl Iterator<Item = &mut Payload> {
+pub(crate) fn payloads(entry: &Entry<Payload>) -> impl Iterator<Item = &Payload> {
+    entry.write.iter().flat_map(|write| [&write.request, &write.response])
+}
+
+pub(crate) fn payloads_mut(entry: &mut Entry<Payload>) -> impl Iterator<Item = &mut Payload> {
     entry.write.iter_mut().flat_map(|write| [&mut write.request, &mut write.response])
 }
 
@@ -272,7 +282,8 @@ impl Store {
             return Err(io::Error::other(format!("the path has {} bytes, and {PATH_MAX} are allowed", path.len())));
         }
         let records = self.records()?;
-        let head = self.head(path)?;
+        let mut head = self.head(path)?;
+        head.has_intent |= records.witness.get().is_some_and(|witness| witness.has(path, &head));
         let (durable, has_rebooted) = match records.get::<(Durable, String)>(&key(b'd', &[path.as_bytes()]))? {
             Some((durable, continuity)) => (durable, continuity != records.run.continuity),
             None => (Durable::default(), false),
@@ -281,48 +292,47 @@ impl Store {
         Ok((head, stored))
     }
 
-    /// The journal keeps its order, so the log is on disk if this record is.
-    pub(crate) fn persist(&self, path: &str, head: &Head, durable: &Durable) -> io::Result<()> {
-        let records = self.records()?;
+    /// The journal keeps its order, so the log is on disk if this record is. Does not block.
+    pub(crate) fn durable_change(&self, path: &str, head: &Head, durable: &Durable) -> io::Result<Change> {
         let mut batch = Batch::default();
-        batch.insert(key(b'd', &[path.as_bytes()]), &(durable, &records.run.continuity))?;
-        self.commit(batch, path, head)?;
-        records.sync()
+        batch.insert(key(b'd', &[path.as_bytes()]), &(durable, &self.records()?.run.continuity))?;
+        Ok(Change { needs_sync: true, ..Change::with_head(batch, path, head)? })
     }
 
-    fn commit(&self, mut batch: Batch, path: &str, head: &Head) -> io::Result<()> {
-        batch.insert(key(b'h', &[path.as_bytes()]), head)?;
-        self.records()?.commit(batch)
+    fn apply(&self, change: Change) -> io::Result<()> {
+        let records = self.records()?;
+        records.bytes.fetch_add(change.entry_bytes, Ordering::Relaxed);
+        records.commit(change.batch)?;
+        if change.needs_sync { records.sync() } else { Ok(()) }
     }
 
-    pub(crate) fn set_intent(&self, path: &str, head: &mut Head, has_intent: bool) -> io::Result<()> {
-        head.has_intent = has_intent;
-        self.commit(Batch::default(), path, head)
+    fn commit(&self, batch: Batch, path: &str, head: &Head) -> io::Result<()> {
+        self.apply(Change::with_head(batch, path, head)?)
     }
 
-    pub(crate) fn append(
-        &self,
-        path: &str,
-        head: &mut Head,
-        now: Timestamp,
-        mut entry: Entry<Payload>,
-    ) -> io::Result<()> {
-        let (mut batch, key, size) = (Batch::default(), entry_key(head.log, entry.position.index), size(&entry));
-        payloads(&mut entry).enumerate().try_for_each(|(number, payload)| self.keep_body(&key, number, payload))?;
-        if let Some(write) = &entry.write {
-            self.insert_response(&mut batch, head.log, now, write.id, &write.response)?;
-        }
-        batch.insert(age_key(b'a', millis(now), &key), &(path, size))?;
-        batch.insert(key, &(millis(now), head.bytes, &entry))?;
-        head.push(now, &entry);
-        self.records()?.bytes.fetch_add(size, Ordering::Relaxed);
-        self.commit(batch, path, head)
+    /// Stores an intent in the [`witness`]. `false`: it must be committed instead. Does not block.
+    pub(crate) fn note_intent(&self, path: &Arc<str>, head: &mut Head) -> io::Result<bool> {
+        head.has_intent = true;
+        self.records()?.witness.get().map_or(Ok(false), |witness| witness.note(path, head))
+    }
+
+    /// Frees the repository's place in the witness, after this head was committed. Does not block.
+    pub(crate) fn forget_intent(&self, path: &str, head: &Head) -> io::Result<()> {
+        self.records()?.witness.get().map_or(Ok(()), |witness| witness.forget(path, head))
+    }
+
+    /// Links the files of an entry, and of its row in the request table.
+    pub(crate) fn keep_bodies(&self, log: u64, entry: &Entry<Payload>) -> io::Result<()> {
+        let key = entry_key(log, entry.position.index);
+        payloads(entry).enumerate().try_for_each(|(number, payload)| self.keep_body(&key, number, payload))?;
+        entry.write.iter().try_for_each(|write| self.keep_body(&response_key(log, write.id), 1, &write.response))
     }
 
     /// Begins the log with this number, whose request table may be filled already.
     pub(crate) fn reset(&self, path: &str, head: &mut Head, log: u64, start: Option<Position>) -> io::Result<()> {
         head.reset(log, start);
         self.commit(Batch::default(), path, head)?;
+        self.forget_intent(path, head)?;
         self.records()?.sync()
     }
 
@@ -341,7 +351,9 @@ impl Store {
     fn entry(&self, key: &[u8]) -> io::Result<Entry<Payload>> {
         let found: Option<StoredEntry> = self.records()?.get_dispensable(key)?;
         let (.., mut entry) = found.ok_or_else(|| damaged("it is missing"))?;
-        payloads(&mut entry).enumerate().try_for_each(|(number, payload)| self.attach_body(key, number, payload))?;
+        payloads_mut(&mut entry)
+            .enumerate()
+            .try_for_each(|(number, payload)| self.attach_body(key, number, payload))?;
         Ok(entry)
     }
 
@@ -375,26 +387,15 @@ impl Store {
         Ok(found.map_or(0, |(_, before, _)| head.bytes - before))
     }
 
-    fn insert_response(
-        &self,
-        batch: &mut Batch,
-        log: u64,
-        now: Timestamp,
-        id: RequestId,
-        response: &Payload,
-    ) -> io::Result<()> {
-        let key = response_key(log, id);
-        self.keep_body(&key, 1, response)?;
-        batch.insert(age_key(b'x', millis(now), &key), &())?;
-        batch.insert(key, response)?;
-        Ok(())
-    }
-
     /// Adds a row of a snapshot's request table.
     pub(crate) fn add_response(&self, log: u64, now: Timestamp, id: RequestId, response: &Payload) -> io::Result<()> {
-        let mut batch = Batch::default();
-        self.insert_response(&mut batch, log, now, id, response)?;
-        self.records()?.commit(batch)
+        self.keep_body(&response_key(log, id), 1, response)?;
+        self.apply(Change::row(log, now, id, response)?)
+    }
+
+    /// `false`: [`Store::response`] would find none. Does not block.
+    pub(crate) fn may_have_response(&self, log: u64, id: RequestId) -> io::Result<bool> {
+        Ok(self.records()?.may_have_row(&response_key(log, id)))
     }
 
     /// A row whose body is missing comes without its file. So pass each row through [`intact_or_lost`](crate::log::intact_or_lost).

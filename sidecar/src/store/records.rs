@@ -5,17 +5,18 @@ use super::{
     FORMAT,
     damage::{damaged, is_damage, of_fjall},
     end::{End, Locked},
+    filter::RowFilter,
     fjall_files,
     witness::{Counts, Witness},
 };
 use crate::{
     checksum,
-    wire::{decode, encode},
+    wire::{decode, encode, encode_after},
 };
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, Slice};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     io,
     ops::Range,
     path::PathBuf,
@@ -32,6 +33,8 @@ const SEALED: u8 = 0xff;
 /// The first bytes of the keys whose records could be missing or outdated without any reader noticing.
 const TALLIED: &[u8] = b"dhrs";
 const TALLY_KEY: &[u8] = b"tally";
+/// Maximum number of heads whose checksums stay in memory.
+const CACHED_HEADS_MAX: usize = 4_096;
 /// How long a compaction waits for the memtable's flush.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -56,23 +59,27 @@ pub(super) struct Tally {
 
 /// The changes of one commit. `None` deletes.
 #[derive(Default)]
-pub(super) struct Batch(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
+pub(super) struct Batch(BTreeMap<Slice, Option<Slice>>);
 
 impl Batch {
     pub(super) fn insert(&mut self, key: Vec<u8>, value: &impl Serialize) -> io::Result<()> {
         let sealed = encode_value(&key, value)?;
-        self.0.insert(key, Some(sealed));
+        self.0.insert(key[..].into(), Some(sealed[..].into()));
         Ok(())
     }
 
     /// Without a checksum, so that every version can read it.
     pub(super) fn insert_format(&mut self, format: u32) -> io::Result<()> {
-        self.0.insert(b"format".into(), Some(encode(&format)?));
+        self.0.insert("format".into(), Some(encode(&format)?.into()));
         Ok(())
     }
 
     pub(super) fn remove(&mut self, key: Vec<u8>) {
-        self.0.insert(key, None);
+        self.0.insert(key.into(), None);
+    }
+
+    pub(super) fn extend(&mut self, later: Self) {
+        self.0.extend(later.0);
     }
 }
 
@@ -81,9 +88,7 @@ fn seed(key: &[u8]) -> u64 {
 }
 
 pub(super) fn encode_value(key: &[u8], value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let mut bytes = encode(value)?;
-    bytes.insert(0, SEALED);
-    Ok(checksum::seal(bytes, seed(key)))
+    Ok(checksum::seal(encode_after(&[SEALED], value)?, seed(key)))
 }
 
 pub(super) fn decode_value<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> io::Result<T> {
@@ -104,16 +109,13 @@ struct Progress {
     synced: u64,
     /// What `log.end` says on disk.
     end_synced: u64,
-    witness: Option<Witness>,
+    /// The checksums of recent heads, which the next commit of each takes out of the tally.
+    heads: HashMap<Slice, u64>,
 }
 
 impl Progress {
     fn counts(&self) -> Counts {
         Counts { committed: self.tally.commits, synced: self.synced }
-    }
-
-    fn tell_witness(&self) -> io::Result<()> {
-        self.witness.as_ref().map_or(Ok(()), |witness| witness.write(self.counts()))
     }
 }
 
@@ -122,6 +124,9 @@ pub(super) struct Records {
     database: Database,
     directory: PathBuf,
     progress: Mutex<Progress>,
+    /// These two are used on the runtime, so they are outside the lock that a commit holds.
+    pub(super) witness: OnceLock<Witness>,
+    rows: RowFilter,
     /// Held during an fsync, so that concurrent requests share the next one.
     syncing: Mutex<()>,
     damage: OnceLock<String>,
@@ -143,6 +148,8 @@ impl Records {
             database,
             directory,
             progress: Mutex::default(),
+            witness: OnceLock::new(),
+            rows: RowFilter::new(),
             syncing: Mutex::default(),
             damage: OnceLock::new(),
             failure: OnceLock::new(),
@@ -158,6 +165,9 @@ impl Records {
         for row in TALLIED.iter().flat_map(|tag| self.prefix(&[*tag])) {
             let (key, value) = row?;
             digest ^= checksum::of(&value, seed(&key));
+            if key.starts_with(b"r") {
+                self.rows.add(seed(&key));
+            }
         }
         let tally = self.get(TALLY_KEY)?.unwrap_or(Tally { commits: 0, digest });
         if tally.digest != digest {
@@ -168,9 +178,17 @@ impl Records {
     }
 
     pub(super) fn start_witness(&self, path: PathBuf) -> io::Result<()> {
-        let mut progress = self.progress();
-        progress.witness = Some(Witness::create(path, progress.counts())?);
+        _ = self.witness.set(Witness::create(path, self.progress().counts())?);
         Ok(())
+    }
+
+    fn tell_witness(&self, progress: &Progress) -> io::Result<()> {
+        self.witness.get().map_or(Ok(()), |witness| witness.write(progress.counts()))
+    }
+
+    /// For a key of the request tables. Does not block.
+    pub(super) fn may_have_row(&self, key: &[u8]) -> bool {
+        self.rows.may_have(seed(key))
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -237,12 +255,13 @@ impl Records {
         self.check_writable()?;
         let mut tally = Tally { commits: progress.tally.commits + 1, ..progress.tally };
         let mut batch = self.database.batch();
+        let mut tallied = Vec::with_capacity(changes.0.len());
         for (key, value) in changes.0 {
             if key.first().is_some_and(|tag| TALLIED.contains(tag)) {
-                let old = self.noting(self.keys.get(&key).map_err(of_fjall))?;
-                for version in [old.as_deref(), value.as_deref()].into_iter().flatten() {
-                    tally.digest ^= checksum::of(version, seed(&key));
-                }
+                let old = self.stored_checksum(&progress, &key)?;
+                let new = value.as_ref().map(|value| checksum::of(value, seed(&key)));
+                tally.digest ^= old.unwrap_or(0) ^ new.unwrap_or(0);
+                tallied.push((key.clone(), old, new));
             }
             match value {
                 Some(value) => batch.insert(&self.keys, key, value),
@@ -265,7 +284,30 @@ impl Records {
             progress.last_change = tally.commits;
         }
         progress.tally = tally;
-        progress.tell_witness()
+        if progress.heads.len() > CACHED_HEADS_MAX {
+            progress.heads.clear();
+        }
+        for (key, old, new) in tallied {
+            match (key[0], old, new) {
+                (b'h', _, Some(new)) => _ = progress.heads.insert(key, new),
+                (b'h', _, None) => _ = progress.heads.remove(&key),
+                (b'r', None, Some(_)) => self.rows.add(seed(&key)),
+                (b'r', Some(_), None) => self.rows.remove(seed(&key)),
+                _ => {}
+            }
+        }
+        self.tell_witness(&progress)
+    }
+
+    /// `None`: there is no such record.
+    fn stored_checksum(&self, progress: &Progress, key: &Slice) -> io::Result<Option<u64>> {
+        if key.starts_with(b"r") && !self.may_have_row(key) {
+            return Ok(None);
+        }
+        if let Some(cached) = progress.heads.get(key) {
+            return Ok(Some(*cached));
+        }
+        Ok(self.noting(self.keys.get(key).map_err(of_fjall))?.map(|value| checksum::of(&value, seed(key))))
     }
 
     /// Returns when all commits so far are on disk. Others go on meanwhile.
@@ -292,7 +334,7 @@ impl Records {
 
         let mut progress = self.progress();
         progress.synced = covered;
-        progress.tell_witness()
+        self.tell_witness(&progress)
     }
 
     /// Frees the space of deleted records. Commits go on meanwhile.

@@ -7,16 +7,17 @@
 //! | less, or something else | [`End`], the witness, checksums | it is set aside, and a new one begins |
 
 use super::{
-    FORMAT,
+    FORMAT, Head,
     damage::{Quarantine, damaged, if_found, is_damage},
     end::{self, End, Locked},
     expiry, fjall_files,
-    records::{Batch, Records},
-    witness,
+    records::{Batch, Records, decode_value},
+    witness::{self, Intent, Witness},
 };
 use crate::mailbox::random;
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::HashSet,
     fs::{self, File},
     io,
     ops::Deref,
@@ -59,10 +60,29 @@ impl Drop for OpenLog {
     fn drop(&mut self) {
         if self.fault().is_none() && !std::thread::panicking() {
             self.run.is_closed = true;
+            let intents = self.witness.get().map(Witness::intents).unwrap_or_default();
             // After a failure the next run has no proof, which is safe.
-            _ = self.put(RUN_KEY.into(), &self.run).and_then(|()| self.checkpoint());
+            _ = store_run(&self.records, &self.run, &intents);
         }
     }
+}
+
+/// This record makes a witness obsolete, so the same commit has the intents of that witness. It also migrates a log of format 1.
+fn store_run(records: &Records, run: &Run, intents: &HashSet<Intent>) -> io::Result<()> {
+    let mut batch = Batch::default();
+    batch.insert_format(FORMAT)?;
+    batch.insert(RUN_KEY.into(), run)?;
+    if !intents.is_empty() {
+        for row in records.prefix(b"h") {
+            let (key, value) = row?;
+            let head: Head = decode_value(&key, &value)?;
+            if intents.contains(&Intent::after(&key[1..], &head)) {
+                batch.insert(key.to_vec(), &Head { has_intent: true, ..head })?;
+            }
+        }
+    }
+    records.commit(batch)?;
+    records.checkpoint()
 }
 
 /// The sidecar's directory, locked against other processes.
@@ -163,7 +183,7 @@ impl Directory {
 
         let last_run: Option<Run> = records.get(RUN_KEY)?;
         let last_witness = last_run.as_ref().map(|run| witness::path(&log, run.id)).transpose()?;
-        let witnessed = last_witness.as_deref().and_then(witness::read);
+        let (witnessed, intents) = last_witness.as_deref().and_then(witness::read).unzip();
         let synced = witnessed.map_or(synced, |counts| counts.synced.max(synced));
         if commits < synced {
             return Err(damaged(format!("it ends after {commits} commits, and {synced} were synced")));
@@ -178,15 +198,19 @@ impl Directory {
             // A log of this format is never without the file.
             self.store_end(0, has_lost_log)?;
         }
-        let opened = self.begin_run(records, continuity)?;
+        let opened = self.begin_run(records, continuity, &intents.unwrap_or_default())?;
         if let Some(path) = last_witness {
             _ = fs::remove_file(path);
         }
         Ok(opened)
     }
 
-    /// Also migrates a log of format 1, in one commit.
-    fn begin_run(&self, records: Records, continuity: Option<String>) -> io::Result<OpenLog> {
+    fn begin_run(
+        &self,
+        records: Records,
+        continuity: Option<String>,
+        intents: &HashSet<Intent>,
+    ) -> io::Result<OpenLog> {
         let id = random();
         let continuity = self.boot.clone().or(continuity).unwrap_or_else(|| id.to_string());
         let run = Run { id, continuity, is_closed: false };
@@ -195,11 +219,7 @@ impl Directory {
         {
             tracing::warn!(%error, "/dev/shm is not usable, so a crash of this process costs as much as a power cut");
         }
-        let mut batch = Batch::default();
-        batch.insert_format(FORMAT)?;
-        batch.insert(RUN_KEY.into(), &run)?;
-        records.commit(batch)?;
-        records.checkpoint()?;
+        store_run(&records, &run, intents)?;
 
         let bodies = self.path.join("bodies");
         create_private(&bodies)?;

@@ -207,7 +207,7 @@ async fn read_everything(store: &Store, sizes: &[usize]) -> io::Result<()> {
     assert_eq!((head.index(), stored.has_intent, stored.durable.is_unsynced), (sizes.len() as u64, true, true));
     for (index, size) in (1..).zip(sizes) {
         let mut entry = store.entries(1, index..index + 1)?.map_err(|unreadable| unreadable.error)?.remove(0);
-        for payload in payloads(&mut entry).chain([&mut store.response(1, RequestId(index.into()))?.unwrap()]) {
+        for payload in payloads_mut(&mut entry).chain([&mut store.response(1, RequestId(index.into()))?.unwrap()]) {
             let mut chunks: Vec<_> = payload.file_chunks().try_collect().await?;
             chunks.extend(payload.inline.clone());
             assert!(chunks.concat() == vec![1; *size]);

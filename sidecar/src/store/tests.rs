@@ -15,6 +15,23 @@ pub(super) fn second(number: u64) -> Timestamp {
     Timestamp(Duration::from_secs(1_000_000 + number))
 }
 
+/// What a repository's task does, without the batches.
+impl Store {
+    pub(crate) fn persist(&self, path: &str, head: &Head, durable: &Durable) -> io::Result<()> {
+        self.apply(self.durable_change(path, head, durable)?)
+    }
+
+    pub(super) fn set_intent(&self, path: &str, head: &mut Head, has_intent: bool) -> io::Result<()> {
+        self.apply(Change::intent(path, head, has_intent)?)?;
+        self.forget_intent(path, head)
+    }
+
+    pub(super) fn append(&self, path: &str, head: &mut Head, now: Timestamp, entry: Entry<Payload>) -> io::Result<()> {
+        self.keep_bodies(head.log, &entry)?;
+        self.apply(Change::entry(path, head, now, &entry)?)
+    }
+}
+
 /// A log of `a`, with an entry each second whose request and response have these sizes.
 pub(super) async fn with_log(directory: &Path, sizes: &[usize]) -> (Store, Head) {
     let (store, mut head) = (Store::open(directory, None).unwrap(), Head::default());
