@@ -86,14 +86,19 @@ impl Wire {
         Self(Spool::open(directory.to_owned()).unwrap())
     }
 
-    /// No input causes a panic. What is accepted survives version 2 unchanged, and no flipped bit does. Returns whether it was accepted.
+    /// No input causes a panic. What is accepted survives the latest version unchanged, and no flipped bit does. Returns whether it was accepted.
     pub async fn check(&self, input: &[u8]) -> bool {
         let mut is_accepted = false;
+        let version = Versions::OWN.max;
+        // In a stream the checksum keeps nearly all input from this decoder.
+        if let Ok(entry) = crate::packed::decode_entry(&input.to_vec().into()) {
+            crate::store::payloads(&entry).for_each(|payload| _ = payload.end().headers());
+        }
         for content in [Content::Messages, Content::Snapshot] {
-            let again = async |bytes: &[u8]| transcode(reader(bytes, 2), content, 2, &self.0).await;
+            let again = async |bytes: &[u8]| transcode(reader(bytes, version), content, version, &self.0).await;
             _ = again(input).await;
             let Ok(stream) = after_handshake(input, content).await else { continue };
-            let Ok(mut checked) = transcode(stream, content, 2, &self.0).await else { continue };
+            let Ok(mut checked) = transcode(stream, content, version, &self.0).await else { continue };
             assert!(again(&checked).await.unwrap() == checked);
             if let Some(bit) = (crate::checksum::of(input, 0) as usize).checked_rem(8 * checked.len()) {
                 checked[bit / 8] ^= 1 << (bit % 8);

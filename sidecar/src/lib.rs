@@ -16,7 +16,7 @@
 //! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
 //! | `log`, `store`, `sweep` | one repository's log; the logs and request tables of all on disk, their recovery and expiry |
 //! | `disk`, `metadata` | what may use the free space; how much metadata may wait |
-//! | `link`, `handshake`, `wire`, `throttle` | streams between engines, their version, format and rate |
+//! | `link`, `handshake`, `wire`, `packed`, `throttle` | streams between engines, their version, format and rate |
 //! | `checksum` | detects damage on disk and in transit |
 //! | `snapshot` | whole repositories: export, import, transfer and backups |
 //! | `findings`, `transitions` | for operators: lag, imports and divergence; the log lines of a failover |
@@ -46,6 +46,7 @@ mod mailbox;
 mod metadata;
 mod node;
 mod options;
+mod packed;
 mod payload;
 mod progress;
 #[doc(hidden)]

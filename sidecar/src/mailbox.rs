@@ -108,6 +108,7 @@ impl Mailbox {
         done
     }
 
+    #[inline(never)] // `benches/etcd` counts its calls.
     pub(crate) fn message(&self, from: Storage, message: Message<Vec<Entry<Payload>>>, standing: Option<Standing>) {
         let message = match standing {
             Some(standing) => protocol::Event::Message(from, message, standing),

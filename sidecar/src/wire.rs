@@ -4,14 +4,16 @@
 //! |---|---|---|---|
 //! | 1 | length, bytes | its bytes | `(path, message)`; `header` alone |
 //! | 2 | length, its complement, bytes, checksum | frames | all fields by name |
+//! | 3 | the same | the same | messages and their entries are [`packed`] |
 //!
 //! The checksum covers the frame's number, so that no frame is lost or repeated unnoticed. [`handshake`](crate::handshake) chooses the version.
 //!
-//! In a snapshot an empty frame is the end in version 1, and precedes a [`Signal`] in version 2.
+//! In a snapshot an empty frame is the end in version 1, and precedes a [`Signal`] from version 2 on.
 
 use crate::{
     checksum,
     link::Stream,
+    packed,
     payload::{CHUNK, Payload, Spool},
     protocol::{Claim, Entry, Message, RequestId, SnapshotHeader, Standing, WINDOW},
     service::quarantine::CrashNotice,
@@ -27,6 +29,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Far above an entry with two inline bodies and a megabyte of metadata each.
 const FRAME_MAX: u32 = 16 << 20;
+/// The messages of many repositories share one message of the transport.
+const BUFFER_BYTES: usize = 32 << 10;
 /// How long a transfer may make no progress. No transport notices a frozen process.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 /// The interval of [`Signal::Waiting`].
@@ -44,7 +48,7 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    pub(crate) const OWN: Self = Self { min: 1, max: 2 };
+    pub(crate) const OWN: Self = Self { min: 1, max: 3 };
 
     pub(crate) fn highest_common(self, other: Self) -> Option<u32> {
         Some(self.max.min(other.max)).filter(|version| *version >= self.min.max(other.min))
@@ -87,7 +91,7 @@ pub(crate) enum Hello {
     },
 }
 
-/// Precedes the entries of a message. A new field needs `#[serde(default)]`; peers of version 1 neither get nor send it.
+/// Precedes the entries of a message. A new field needs a new version.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct MessageHead {
     pub(crate) path: std::sync::Arc<str>,
@@ -97,7 +101,7 @@ pub(crate) struct MessageHead {
     pub(crate) standing: Option<Standing>,
 }
 
-/// Begins a snapshot. It takes new fields as [`MessageHead`] does.
+/// Begins a snapshot. A new field needs `#[serde(default)]`; peers of version 1 neither get nor send it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     pub(crate) header: SnapshotHeader,
@@ -163,7 +167,7 @@ pub(crate) struct Framed {
 impl Framed {
     /// Every stream begins in version 1.
     pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
-        Self { stream: BufStream::new(stream), version: 1, sent: 0, received: 0 }
+        Self { stream: BufStream::with_capacity(BUFFER_BYTES, BUFFER_BYTES, stream), version: 1, sent: 0, received: 0 }
     }
 
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
@@ -226,23 +230,30 @@ impl Framed {
     }
 
     pub(crate) async fn write_message_head(&mut self, head: &MessageHead) -> io::Result<()> {
-        if self.version == 1 { self.write(&(&head.path, &head.message)).await } else { self.write(head).await }
+        let frame = match self.version {
+            1 => encode(&(&head.path, &head.message)),
+            2 => encode(head),
+            _ => packed::encode(head),
+        };
+        self.write_bytes(&frame?).await
     }
 
     pub(crate) async fn write_entry(&mut self, entry: Entry<Payload>, rate: Option<&Throttle>) -> io::Result<()> {
-        let frame = encode(&entry)?;
+        let frame = if self.version < 3 { encode(&entry) } else { packed::encode_entry(&entry) }?;
         OptionFuture::from(rate.map(|rate| rate.pass(frame.len()))).await;
         self.write_bytes(&frame).await?;
-        for payload in payloads(&entry) {
+        for payload in payloads(&entry).filter(|payload| payload.needs_file()) {
             self.write_body(payload, rate).await?;
         }
         Ok(())
     }
 
     pub(crate) async fn read_message(&mut self, spool: &Spool) -> io::Result<(MessageHead, Vec<Entry<Payload>>)> {
+        let frame = self.read_bytes().await?;
         let head = match self.version {
-            1 => self.read().await.map(|(path, message)| MessageHead { path, message, standing: None })?,
-            _ => self.read().await?,
+            1 => decode(&frame).map(|(path, message)| MessageHead { path, message, standing: None })?,
+            2 => decode(&frame)?,
+            _ => packed::decode(&frame)?,
         };
         let mut count = 0;
         head.message.clone().map(|of_message| count = of_message);
@@ -250,9 +261,10 @@ impl Framed {
             return Err(invalid(format!("a message has {count} entries, and {WINDOW} are allowed")));
         }
 
-        let mut entries = Vec::new();
+        let mut entries = Vec::with_capacity(count as usize);
         for _ in 0..count {
-            let mut entry = self.read().await?;
+            let frame = self.read_bytes().await?;
+            let mut entry = if self.version < 3 { decode(&frame) } else { packed::decode_entry(&frame.into()) }?;
             for payload in payloads_mut(&mut entry) {
                 self.read_body(spool, payload).await?;
             }

@@ -24,6 +24,8 @@ pub(super) struct Backup {
     has_gap: bool,
     /// The last status that the primary has got. `None`: it waits for one.
     reported: Option<(Status, Standing)>,
+    /// Its state when the last message came, if the status after that message's first entry is response enough.
+    quiet_in: Option<State>,
     order: Option<Order>,
     fetch: Option<Fetch>,
     removal: Option<Removal>,
@@ -73,11 +75,16 @@ impl Backup {
         kind: Kind<Vec<Entry<B>>>,
         standing: Option<Standing>,
     ) {
+        self.quiet_in = None;
         match kind {
             Kind::Recover { round, state } if self.is_latest(round) => {
                 (self.round, self.recovering, self.reported) = (Some(round), Some(state), None);
             }
             Kind::Append { round, after, entries, record } => {
+                // Reads wait for a new round, and a busy replica must show that it is there.
+                if self.round == Some(round) && record.is_none() && !local.is_busy() {
+                    self.quiet_in = Some(local.state());
+                }
                 if self.is_latest(round) {
                     (self.round, self.recovering, self.reported) = (Some(round), None, None);
                 }
@@ -182,6 +189,9 @@ impl Backup {
     /// Responds to the primary, and tells it of each change.
     fn report<B: Clone>(&mut self, step: &mut Step<B>, local: &Local<B>, claim: &Claim) {
         let Some((round, primary)) = self.round.zip(claim.primary.as_ref()) else { return };
+        if self.quiet_in == Some(local.state()) && matches!(local.task, Some(Task::Replay(_))) {
+            return;
+        }
         let status = Status {
             round,
             state: local.state(),

@@ -27,9 +27,9 @@ pub enum Extent {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     /// A position that every in-sync replica has had. One that is not there now has an older disk.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub confirmed: Option<Position>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub(super) doubt: Option<Doubted>,
 }
 

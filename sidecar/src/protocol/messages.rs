@@ -58,7 +58,8 @@ pub enum Kind<E> {
         /// What the primary has.
         state: State,
     },
-    /// From the primary. The response is [`Kind::Status`], at once and after each entry.
+    /// From the primary. The response is [`Kind::Status`], after each entry. Unless an idle replica begins to execute one in a known round, it
+    /// also responds at once.
     Append {
         /// Echoed in the status.
         round: Round,

@@ -40,6 +40,8 @@ const AMBIGUOUS: [Code; 7] = [
 /// How long the repository waits for a handler whose call was cancelled on a connection that lives on.
 const CANCELLED_HANDLER_WAIT: Duration = Duration::from_secs(1);
 
+/// The role, the position, the timeout and a credential.
+const ADDED_KEYS: usize = 4;
 /// A library's timer may be coarse, and end a call so much before its deadline.
 const TIMER_SLACK: Duration = Duration::from_millis(20);
 
@@ -138,7 +140,7 @@ impl Job {
         *request.method_mut() = http::Method::POST;
         *request.version_mut() = http::Version::HTTP_2;
         *request.uri_mut() = uri;
-        *request.headers_mut() = write.headers.headers();
+        *request.headers_mut() = write.headers.headers_with_room(ADDED_KEYS);
         request.extensions_mut().insert(line.clone());
 
         let headers = request.headers_mut();

@@ -1,5 +1,9 @@
 //! A complete request or response. A large body is a file, so that memory does not grow with the size of a write.
 
+mod metadata;
+
+pub(crate) use metadata::Metadata;
+
 use crate::store::{classify, damaged};
 use crate::{
     callers::Fingerprint,
@@ -8,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody, combinators::UnsyncBoxBody};
 use quorate::elsewhere;
@@ -67,32 +71,6 @@ pub(crate) struct Payload {
     /// Counts the metadata of a client's write until it is logged or dropped, which can be long after its call has ended.
     #[serde(skip)]
     pub(crate) reservation: Option<Arc<OwnedSemaphorePermit>>,
-}
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Metadata(Arc<[(String, Bytes)]>);
-
-impl From<&HeaderMap> for Metadata {
-    fn from(headers: &HeaderMap) -> Self {
-        Self(headers.iter().map(|(key, value)| (key.to_string(), Bytes::copy_from_slice(value.as_bytes()))).collect())
-    }
-}
-
-impl Metadata {
-    pub(crate) fn headers(&self) -> HeaderMap {
-        let header = |(key, value): &(String, Bytes)| {
-            HeaderName::try_from(key).ok().zip(HeaderValue::from_maybe_shared(value.clone()).ok())
-        };
-        self.0.iter().filter_map(header).collect()
-    }
-
-    pub(crate) fn get(&self, key: &str) -> Option<&[u8]> {
-        self.0.iter().find(|(known, _)| known == key).map(|(_, value)| &value[..])
-    }
-
-    fn size(&self) -> usize {
-        self.0.iter().map(|(key, value)| key.len() + value.len()).sum()
-    }
 }
 
 impl Payload {
