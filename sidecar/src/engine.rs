@@ -183,6 +183,10 @@ impl Shared {
         self.opened_at.after(self.opened.elapsed())
     }
 
+    pub(crate) fn instant(&self, time: Timestamp) -> Instant {
+        self.opened + time.since(self.opened_at)
+    }
+
     pub(crate) fn sampler(&self) -> MutexGuard<'_, Sampler> {
         self.sampler.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -194,6 +198,10 @@ impl Shared {
 
     /// Runs until the engine is dropped.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let mut is_open = self.is_open.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -247,7 +255,7 @@ impl Shared {
     pub(crate) async fn compare(self: &Arc<Self>, path: &str, route: Route, why: Comparison) -> Result<(), Error> {
         let request = why.into_request();
         let response = self.logged(path, route, RequestId(uuid::Uuid::new_v4().as_u128()), None, request).await?;
-        let error = response.inline.filter(|error| !error.is_empty());
+        let error = response.inline.clone().filter(|error| !error.is_empty());
         error.map_or(Ok(()), |error| Err(Error::Service(String::from_utf8_lossy(&error).into())))
     }
 

@@ -83,7 +83,9 @@ impl Log {
 
     pub(crate) async fn append(&mut self, mut entry: Entry<Payload>) -> io::Result<()> {
         if let Some(write) = &mut entry.write {
-            write.request.reservation = None;
+            if write.request.reservation.is_some() {
+                write.request.reservation = None;
+            }
             if write.digest.is_none() {
                 // No replica executes a rejected write, and its caller may not even have credentials.
                 write.request.clear_content();

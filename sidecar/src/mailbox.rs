@@ -9,7 +9,13 @@ use crate::{
     store::{Responses, Trim},
 };
 use quorate::rules::ids::Storage;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Maximum number of messages from other nodes in a mailbox. Each other event answers an effect or belongs to a call.
@@ -29,7 +35,7 @@ pub(crate) enum Event {
         _permit: OwnedSemaphorePermit,
     },
     Call(CallId, Call<Payload>, mpsc::UnboundedSender<Result<Notice, Error>>),
-    Fetched(u64, Option<(SnapshotHeader, Fetched)>),
+    Fetched(u64, Option<Box<(SnapshotHeader, Fetched)>>),
     Trim(Trim),
     /// A digest has taken this long, which is too long for samples.
     SlowDigest(Duration),
@@ -56,7 +62,8 @@ pub(crate) enum Notice {
 
 #[derive(Clone)]
 pub(crate) struct Mailbox {
-    events: mpsc::UnboundedSender<Event>,
+    /// Boxed, because the queue cycles through 32 places, which would not stay in the cache.
+    events: mpsc::UnboundedSender<Box<Event>>,
     messages: Arc<Semaphore>,
     pub(crate) progress: Arc<Progress>,
 }
@@ -70,7 +77,10 @@ pub(crate) struct Caller {
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        self.mailbox.input(Input::Ended(self.id));
+        // The task drops its sender when it has ended the call itself.
+        if !self.notices.is_closed() {
+            self.mailbox.input(Input::Ended(self.id));
+        }
     }
 }
 
@@ -87,14 +97,14 @@ impl Caller {
 }
 
 impl Mailbox {
-    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<Event>) {
+    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<Box<Event>>) {
         let (events, receiver) = mpsc::unbounded_channel();
         (Self { events, messages: Arc::new(Semaphore::new(MESSAGES_MAX)), progress: Arc::default() }, receiver)
     }
 
     pub(crate) fn post(&self, event: Event) {
         // If the task has failed, callers learn it from their closed channel.
-        let _ = self.events.send(event);
+        let _ = self.events.send(Box::new(event));
     }
 
     pub(crate) fn input(&self, input: Input<Payload>) {
@@ -120,7 +130,9 @@ impl Mailbox {
     }
 
     pub(crate) fn call(self, call: Call<Payload>) -> Caller {
-        let (id, (sender, notices)) = (CallId(random()), mpsc::unbounded_channel());
+        static CALLS: AtomicU64 = AtomicU64::new(0);
+        let id = CallId(CALLS.fetch_add(1, Ordering::Relaxed));
+        let (sender, notices) = mpsc::unbounded_channel();
         self.post(Event::Call(id, call, sender));
         Caller { id, notices, mailbox: self }
     }

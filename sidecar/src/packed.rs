@@ -3,14 +3,18 @@
 
 use crate::{
     callers::Fingerprint,
-    payload::{Metadata, Payload},
+    payload::{Content, Metadata, Payload},
     protocol::{Entry, Logged},
     service::digests::Comparison,
+    store::payloads,
     wire::invalid,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::io;
+
+/// Room for numbers, lengths and short names.
+const OVERHEAD: usize = 192;
 
 #[derive(Serialize, Deserialize)]
 struct PackedPayload<'a> {
@@ -27,8 +31,9 @@ struct PackedPayload<'a> {
     comparison: Option<Box<Comparison>>,
 }
 
-pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    postcard::to_io(value, Vec::with_capacity(2_048)).map_err(io::Error::other)
+/// `size`: about how many bytes its texts and bodies have.
+pub(crate) fn encode(value: &impl Serialize, size: usize) -> io::Result<Vec<u8>> {
+    postcard::to_io(value, Vec::with_capacity(size + OVERHEAD)).map_err(io::Error::other)
 }
 
 pub(crate) fn decode<'a, T: Deserialize<'a>>(frame: &'a [u8]) -> io::Result<T> {
@@ -46,7 +51,9 @@ fn map<'a, A, B>(entry: &'a Entry<A>, convert: impl Fn(&'a A) -> B) -> Entry<B> 
 }
 
 pub(crate) fn encode_entry(entry: &Entry<Payload>) -> io::Result<Vec<u8>> {
-    encode(&map(entry, |payload| PackedPayload {
+    let size =
+        payloads(entry).map(|payload| payload.headers.packed().len() + payload.inline.as_ref().map_or(0, Bytes::len));
+    let packed = map(entry, |payload| PackedPayload {
         method: &payload.method,
         headers: payload.headers.packed(),
         trailers: payload.trailers.as_ref().map(Metadata::packed),
@@ -55,22 +62,26 @@ pub(crate) fn encode_entry(entry: &Entry<Payload>) -> io::Result<Vec<u8>> {
         checksum: payload.checksum,
         fingerprint: payload.fingerprint,
         comparison: payload.comparison.clone(),
-    }))
+    });
+    encode(&packed, size.sum())
 }
 
 /// Bodies and metadata stay in the frame.
 pub(crate) fn decode_entry(frame: &Bytes) -> io::Result<Entry<Payload>> {
     let metadata = |packed: &[u8]| Metadata::from_packed(frame.slice_ref(packed));
-    Ok(map(&decode(frame)?, |packed: &PackedPayload<'_>| Payload {
-        method: packed.method.to_owned(),
-        headers: metadata(packed.headers),
-        trailers: packed.trailers.map(metadata),
-        length: packed.length,
-        inline: packed.inline.map(|inline| frame.slice_ref(inline)),
-        checksum: packed.checksum,
-        fingerprint: packed.fingerprint,
-        comparison: packed.comparison.clone(),
-        file: None,
-        reservation: None,
+    Ok(map(&decode(frame)?, |packed: &PackedPayload<'_>| {
+        Content {
+            method: packed.method.to_owned(),
+            headers: metadata(packed.headers),
+            trailers: packed.trailers.map(metadata),
+            length: packed.length,
+            inline: packed.inline.map(|inline| frame.slice_ref(inline)),
+            checksum: packed.checksum,
+            fingerprint: packed.fingerprint,
+            comparison: packed.comparison.clone(),
+            file: None,
+            reservation: None,
+        }
+        .into()
     }))
 }

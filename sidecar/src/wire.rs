@@ -134,12 +134,10 @@ pub(crate) enum Signal {
 pub(crate) struct ExportFailed(String);
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    encode_after(&[], value)
+    encode_after(Vec::new(), value)
 }
 
-pub(crate) fn encode_after(prefix: &[u8], value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(2_048);
-    bytes.extend(prefix);
+pub(crate) fn encode_after(mut bytes: Vec<u8>, value: &impl Serialize) -> io::Result<Vec<u8>> {
     ciborium::into_writer(value, &mut bytes).map_err(io::Error::other)?;
     Ok(bytes)
 }
@@ -233,7 +231,7 @@ impl Framed {
         let frame = match self.version {
             1 => encode(&(&head.path, &head.message)),
             2 => encode(head),
-            _ => packed::encode(head),
+            _ => packed::encode(head, head.path.len()),
         };
         self.write_bytes(&frame?).await
     }

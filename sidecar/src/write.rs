@@ -5,11 +5,11 @@ use crate::{
     disk,
     engine::{Error, Shared},
     mailbox::random,
-    payload::{Body, Incomplete, Payload},
+    payload::{Body, Incomplete},
     protocol::{Refusal, RequestId, Retry, Route},
     service::quarantine::WriteKey,
 };
-use http::{Request, Response};
+use http::{HeaderName, Request, Response};
 use quorate::rules::sidecar::Condition;
 use std::{
     pin::pin,
@@ -35,8 +35,8 @@ pub(crate) async fn write(
     let method = head.uri.path();
     let time = u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
     head.headers.remove("grpc-timeout");
-    head.headers.insert("quorate-time", time.into());
-    head.headers.insert("quorate-seed", random().into());
+    head.headers.insert(const { HeaderName::from_static("quorate-time") }, time.into());
+    head.headers.insert(const { HeaderName::from_static("quorate-seed") }, random().into());
 
     let limit = shared.options.write_bytes_max;
     let (request, digest) = shared.store.spool.receive(&head.headers, body, limit).await.map_err(|why| match why {
@@ -46,7 +46,8 @@ pub(crate) async fn write(
     })?;
     let caller = callers::identify(&head.headers, &shared.options.caller_keys);
     let fingerprint = Fingerprint { caller, request: digest };
-    let request = Payload { method: method.to_owned(), fingerprint: Some(fingerprint), reservation, ..request };
+    let mut request = request.with_method(method).with_fingerprint(Some(fingerprint));
+    request.reservation = reservation;
 
     let repository = route.claim.repository;
     let account = Account::of(caller, path, method);

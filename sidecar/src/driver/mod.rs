@@ -1,5 +1,6 @@
 //! The task of one repository: feeds events to its [`Replica`], and carries out the effects. It decides nothing.
 
+mod alarm;
 mod catch_up;
 mod checks;
 
@@ -26,7 +27,6 @@ use std::{collections::HashMap, io, ops::Range, panic::AssertUnwindSafe, sync::A
 use tokio::{
     sync::{mpsc, oneshot},
     task::{AbortHandle, JoinSet},
-    time::timeout,
 };
 
 /// How long an idle repository keeps its task.
@@ -74,7 +74,7 @@ pub(crate) async fn run(
     path: Arc<str>,
     suspended: Option<Suspended>,
     mailbox: Mailbox,
-    mut events: mpsc::UnboundedReceiver<Event>,
+    mut events: mpsc::UnboundedReceiver<Box<Event>>,
 ) {
     let mut driver = Driver {
         log: Log::new(Arc::clone(&shared), Arc::clone(&path)),
@@ -103,7 +103,7 @@ pub(crate) async fn run(
     // Until the task has left the table, and its last mailbox is gone, calls can arrive.
     let refuse = async {
         while let Some(event) = events.recv().await {
-            if let Event::Call(.., caller) = event {
+            if let Event::Call(.., caller) = *event {
                 fail(caller);
             }
         }
@@ -121,7 +121,7 @@ impl Driver {
     async fn serve(
         &mut self,
         suspended: Option<Suspended>,
-        events: &mut mpsc::UnboundedReceiver<Event>,
+        events: &mut mpsc::UnboundedReceiver<Box<Event>>,
     ) -> io::Result<()> {
         let stored = self.log.load().await?;
         self.durable = stored.durable.clone();
@@ -133,6 +133,7 @@ impl Driver {
         };
         let mut replica = Replica::new(self.shared.name.clone(), stored, context, random(), suspended);
         let (mut wake, mut reported): (Option<Timestamp>, _) = (None, self.shared.now());
+        let mut alarm = alarm::Alarm::new();
         loop {
             if replica.is_at_rest() {
                 self.resting.clear();
@@ -140,20 +141,19 @@ impl Driver {
             let now = self.shared.now();
             self.mailbox.progress.end_step(now, replica.wait(now));
             self.mailbox.progress.set_activity(self.activity());
-            let next = async {
-                tokio::select! {
-                    biased;
-                    Some(done) = self.work.join_next() => {
-                        self.in_service = None;
-                        done.map(|done| Some(Event::Done(done)))
-                    }
-                    event = events.recv() => Ok(event),
+            let next = tokio::select! {
+                biased;
+                Some(done) = self.work.join_next() => {
+                    self.in_service = None;
+                    Some(Event::Done(done?))
                 }
+                Some(event) = events.recv() => Some(*event),
+                () = alarm.until(self.shared.instant(wake.unwrap_or(now.after(LINGER)))) => None,
             };
-            let input = match timeout(wake.map_or(LINGER, |wake| wake.since(self.shared.now())), next).await {
-                Ok(event) => event?.and_then(|event| self.accept(event, &replica)),
-                Err(_) if wake.is_some() => Some((Input::Timer.into(), None)),
-                Err(_) => {
+            let input = match next {
+                Some(event) => self.accept(event, &replica),
+                None if wake.is_some() => Some((Input::Timer.into(), None)),
+                None => {
                     self.report(replica.lags()).await?;
                     // The table and this task have one sender each.
                     let may_end = || replica.is_idle() && events.is_empty() && events.sender_strong_count() == 2;
@@ -163,7 +163,8 @@ impl Driver {
                     None
                 }
             };
-            self.mailbox.progress.begin_step(self.shared.now());
+            let began = self.shared.now();
+            self.mailbox.progress.begin_step(began);
             // Fails after damage: what the replica has in memory must confirm nothing any more.
             self.shared.store.lease()?;
             let Some((input, told)) = input else { continue };
@@ -176,8 +177,8 @@ impl Driver {
             self.report_doubt(replica.state());
             self.log.end_step();
             told.into_iter().for_each(|told| _ = told.send(()));
-            if self.shared.now().since(reported) >= REPORT_INTERVAL {
-                reported = self.shared.now();
+            if began.since(reported) >= REPORT_INTERVAL {
+                reported = began;
                 self.report(replica.lags()).await?;
             }
         }
@@ -267,7 +268,7 @@ impl Driver {
             Event::Fetched(ticket, fetched) => {
                 while self.fetches.try_join_next().is_some() {}
                 self.snapshots.remove(&ticket)?;
-                let (header, stream) = fetched.unzip();
+                let (header, stream) = fetched.map(|fetched| *fetched).unzip();
                 self.snapshots.extend(stream.map(|stream| (ticket, Snapshot::Arrived(Box::new(stream)))));
                 Input::Snapshot(ticket, header)
             }
@@ -371,7 +372,7 @@ impl Driver {
                 let mailbox = self.mailbox.clone();
                 let fetching = self.fetches.spawn(async move {
                     let fetched = snapshot::fetch(&shared, &path, claim, attempt).await;
-                    mailbox.post(Event::Fetched(ticket, fetched));
+                    mailbox.post(Event::Fetched(ticket, fetched.map(Box::new)));
                 });
                 self.snapshots.insert(ticket, Snapshot::Fetching(fetching));
             }

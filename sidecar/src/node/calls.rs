@@ -160,7 +160,7 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
     let claim = route.claim.clone();
     let arrived = tokio::time::Instant::now();
     if headers.contains_key(CREATED_KEY)
-        && let Err(why) = new_paths::check(&node.engine.shared, &path).await
+        && let Err(why) = Box::pin(new_paths::check(&node.engine.shared, &path)).await
     {
         let why = format!("the path {path:?} is not allowed for a new repository: {why}");
         return Err(Ended::new(Outcome::Invalid, Code::InvalidArgument, why));

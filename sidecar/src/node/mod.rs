@@ -241,10 +241,10 @@ impl Sidecar {
         let fence = token.iter().fold(fence, require_token);
         let fence = if front.is_some() { fence.long_after(LONG_AFTER) } else { fence };
         let ((supervisors, requests), suspicious) = (mpsc::channel(REQUESTS_MAX), Arc::clone(&health));
-        let service = plain.clone().map_err(move |error| {
+        let service = service::Service::new(plain.clone().map_err(move |error| {
             suspicious.check_now();
             error
-        });
+        }));
         let network = Arc::new(Peers::new(Arc::clone(&membership), dial, token, network)?);
         let ports =
             Ports { service, snapshots: Arc::clone(&snapshots), network, epochs: membership.clone(), supervisors };
@@ -368,7 +368,7 @@ impl Sidecar {
     }
 }
 
-/// The fence has let the call pass.
+/// The fence has let the call pass. Rare calls are boxed, so that the future of a client's call stays small.
 async fn respond(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBody> {
     let method = request.uri().path();
     if let Some(method) = method.strip_prefix("/quorate.fence.v1.Fence/") {
@@ -381,17 +381,17 @@ async fn respond(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBo
         response.headers_mut().extend(metadata.into_headers());
         response
     } else if method == ToSidecar::METHOD {
-        control::accept(node, request).await
+        Box::pin(control::accept(node, request)).await
     } else if method == BackupCall::METHOD {
-        backup::accept(node, request).await
+        Box::pin(backup::accept(node, request)).await
     } else if method == SeedCall::METHOD {
-        seed::accept(node, request).await
+        Box::pin(seed::accept(node, request)).await
     } else if method == RecoveryCall::METHOD {
-        recovery::accept(node, request).await
+        Box::pin(recovery::accept(node, request)).await
     } else if method == peers::METHOD {
-        peers::accept(node, request).await
+        Box::pin(peers::accept(node, request)).await
     } else if method.starts_with("/grpc.health.v1.Health/") {
-        health::respond(&node, request).await
+        Box::pin(health::respond(&node, request)).await
     } else if REFLECTION.contains(&method) {
         node.service.clone().oneshot(request).await.unwrap_or_else(Status::into_http)
     } else {

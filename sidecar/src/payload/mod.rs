@@ -14,12 +14,13 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::HeaderMap;
 use http_body::Frame;
-use http_body_util::{BodyExt as _, StreamBody, combinators::UnsyncBoxBody};
+use http_body_util::{BodyExt as _, Full, StreamBody, combinators::UnsyncBoxBody};
 use quorate::elsewhere;
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
     io::{self, Read as _, Write as _},
+    ops::{Deref, DerefMut},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -31,7 +32,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tower::BoxError;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Bodies up to this size stay in memory, and are stored inside their log entry.
 const INLINE_MAX: usize = 64 * 1_024;
@@ -47,9 +48,13 @@ const LOST: &str = "<lost>";
 /// The body of a request or response.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// Has no `Debug`, because metadata holds credentials.
+/// Clones share the content until one changes it, and events and effects stay small. Has no `Debug`, because metadata holds credentials.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Payload {
+#[serde(transparent)]
+pub(crate) struct Payload(Arc<Content>);
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Content {
     /// Empty in a response, or [`LOST`].
     pub(crate) method: String,
     pub(crate) headers: Metadata,
@@ -73,13 +78,43 @@ pub(crate) struct Payload {
     pub(crate) reservation: Option<Arc<OwnedSemaphorePermit>>,
 }
 
+impl From<Content> for Payload {
+    fn from(content: Content) -> Self {
+        Self(Arc::new(content))
+    }
+}
+
+impl Deref for Payload {
+    type Target = Content;
+    fn deref(&self) -> &Content {
+        &self.0
+    }
+}
+
+impl DerefMut for Payload {
+    fn deref_mut(&mut self) -> &mut Content {
+        Arc::make_mut(&mut self.0)
+    }
+}
+
 impl Payload {
     pub(crate) fn of(body: Bytes) -> Self {
-        Self { length: body.len() as u64, inline: Some(body), ..Self::default() }
+        Content { length: body.len() as u64, inline: Some(body), ..Content::default() }.into()
     }
 
     pub(crate) fn of_status(status: tonic::Status) -> Self {
-        Self { headers: status.into_http::<()>().headers().into(), ..Self::of(Bytes::new()) }
+        Content { headers: status.into_http::<()>().headers().into(), inline: Some(Bytes::new()), ..Content::default() }
+            .into()
+    }
+
+    pub(crate) fn with_method(mut self, method: &str) -> Self {
+        self.method = method.to_owned();
+        self
+    }
+
+    pub(crate) fn with_fingerprint(mut self, fingerprint: Option<Fingerprint>) -> Self {
+        self.fingerprint = fingerprint;
+        self
     }
 
     pub(crate) fn code(&self) -> Option<tonic::Code> {
@@ -101,14 +136,14 @@ impl Payload {
 
     /// Drops the metadata and the body.
     pub(crate) fn clear_content(&mut self) {
-        let Self { method, fingerprint, comparison, .. } = std::mem::take(self);
-        *self = Self { method, fingerprint, comparison, ..Self::of(Bytes::new()) };
+        let Content { method, fingerprint, comparison, .. } = std::mem::take(&mut **self);
+        **self = Content { method, fingerprint, comparison, inline: Some(Bytes::new()), ..Content::default() };
     }
 
     /// Keeps the place of an unreadable response, so that its write is not executed again. A peer of version 1 serves its status.
     pub(crate) fn into_lost(self) -> Self {
         let status = tonic::Status::unknown("the write was executed, and its response is lost");
-        Self { method: LOST.to_owned(), ..Self::of_status(status) }
+        Self::of_status(status).with_method(LOST)
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -133,13 +168,13 @@ impl Payload {
     }
 
     pub(crate) fn body(&self) -> Body {
+        if let (Some(whole), None) = (&self.inline, &self.trailers) {
+            // It knows its end, which spares a frame. And gRPC wants a response without messages and trailers to end with its headers.
+            return Body::new(Full::new(whole.clone()).map_err(BoxError::from));
+        }
         let inline = self.inline.clone().filter(|bytes| !bytes.is_empty()).map(Ok);
         let file = self.file_chunks();
         let trailers = self.trailers.as_ref().map(|trailers| Ok(Frame::trailers(trailers.headers())));
-        if inline.is_none() && self.file.is_none() && trailers.is_none() {
-            // gRPC wants a response without messages and trailers to end with its headers.
-            return Body::default();
-        }
         let data = stream::iter(inline).chain(file).map_ok(Frame::data).map_err(BoxError::from);
         Body::new(StreamBody::new(data.chain(stream::iter(trailers))))
     }
@@ -254,40 +289,39 @@ impl Spool {
         mut body: Body,
         limit: u64,
     ) -> Result<(Payload, u64), Incomplete> {
-        let mut payload = Payload { headers: headers.into(), ..Payload::default() };
-        let (mut buffer, mut file, mut digest) = (Vec::new(), None, Xxh3::new());
-        while let Some(frame) = body.frame().await {
-            match frame.map_err(Incomplete::Broken)?.into_data() {
-                Ok(data) => {
-                    payload.length += data.len() as u64;
-                    digest.update(&data);
-                    buffer.extend_from_slice(&data);
-                }
-                Err(frame) => payload.trailers = frame.trailers_ref().map(Metadata::from),
-            }
-            if payload.length > limit {
-                return Err(Incomplete::TooLarge);
-            } else if buffer.len() > INLINE_MAX {
-                self.spill(need, &mut file, &mut buffer).await.map_err(Incomplete::Disk)?;
-            }
+        let mut payload = Payload::from(Content { headers: headers.into(), ..Content::default() });
+        let first = next_chunk(&mut body, &mut payload, limit).await?;
+        if first.len() > INLINE_MAX {
+            return Box::pin(self.spill(need, payload, first, body, limit)).await;
         }
-        match file {
-            None => payload.inline = Some(buffer.into()),
-            Some(file) => {
-                file.write(buffer.into()).await.map_err(Incomplete::Disk)?;
-                payload.checksum = Some(digest.digest());
-                payload.file = Some(file.finish().await.map_err(Incomplete::Disk)?);
-            }
-        }
-        Ok((payload, digest.digest()))
+        let digest = xxh3_64(&first);
+        payload.inline = Some(first);
+        Ok((payload, digest))
     }
 
-    async fn spill(&self, need: Need, file: &mut Option<Spooling>, buffer: &mut Vec<u8>) -> io::Result<()> {
-        let file = match file {
-            Some(open) => open,
-            None => file.insert(Spooling { need, ..self.create().await? }),
-        };
-        file.write(std::mem::take(buffer).into()).await
+    /// Writes a large body to a file.
+    async fn spill(
+        &self,
+        need: Need,
+        mut payload: Payload,
+        mut chunk: Bytes,
+        mut rest: Body,
+        limit: u64,
+    ) -> Result<(Payload, u64), Incomplete> {
+        let file = Spooling { need, ..self.create().await.map_err(Incomplete::Disk)? };
+        let mut digest = Xxh3::new();
+        loop {
+            let is_last = chunk.len() <= INLINE_MAX;
+            digest.update(&chunk);
+            file.write(chunk).await.map_err(Incomplete::Disk)?;
+            if is_last {
+                break;
+            }
+            chunk = next_chunk(&mut rest, &mut payload, limit).await?;
+        }
+        payload.checksum = Some(digest.digest());
+        payload.file = Some(file.finish().await.map_err(Incomplete::Disk)?);
+        Ok((payload, digest.digest()))
     }
 
     pub(crate) async fn create(&self) -> io::Result<Spooling> {
@@ -297,6 +331,26 @@ impl Spool {
         elsewhere(|| Ok(Spooling { file: Arc::new(File::create_new(name.path())?), name, disk, need: Need::Upload }))
             .await?
     }
+}
+
+/// Reads more than [`INLINE_MAX`] bytes, or to the end. Notes the length and the trailers in the payload.
+async fn next_chunk(body: &mut Body, payload: &mut Content, limit: u64) -> Result<Bytes, Incomplete> {
+    let mut chunk = Vec::new();
+    while chunk.len() <= INLINE_MAX
+        && let Some(frame) = body.frame().await
+    {
+        match frame.map_err(Incomplete::Broken)?.into_data() {
+            Ok(data) => {
+                payload.length += data.len() as u64;
+                chunk.extend_from_slice(&data);
+            }
+            Err(frame) => payload.trailers = frame.trailers_ref().map(Metadata::from),
+        }
+        if payload.length > limit {
+            return Err(Incomplete::TooLarge);
+        }
+    }
+    Ok(chunk.into())
 }
 
 /// A file that is being written.

@@ -46,7 +46,9 @@ impl Comparison {
     }
 
     pub(crate) fn into_request(self) -> Payload {
-        Payload { method: VERIFY.to_owned(), comparison: Some(Box::new(self)), ..Payload::of(Bytes::new()) }
+        let mut request = Payload::of(Bytes::new()).with_method(VERIFY);
+        request.comparison = Some(Box::new(self));
+        request
     }
 }
 
@@ -101,7 +103,7 @@ pub(crate) async fn are_offered(shared: &Arc<Shared>, path: &str) -> bool {
 pub(super) async fn settlement(shared: &Arc<Shared>, path: &str, write: &Payload) -> Evidence<Payload> {
     let digest = compute(shared, path, PAUSE_MAX).await.ok().filter(|_| shared.digests.has_varied());
     let comparison = Comparison::Settlement { method: write.method.clone(), has_digest: digest.is_some() };
-    Evidence::Comparison { request: Payload { fingerprint: write.fingerprint, ..comparison.into_request() }, digest }
+    Evidence::Comparison { request: comparison.into_request().with_fingerprint(write.fingerprint), digest }
 }
 
 async fn with_report<T>(shared: &Shared, path: &str, digest: impl Future<Output = T>) -> T {

@@ -1,4 +1,6 @@
 //! Calls the service for an entry, and finds out what that has done to its data.
+//!
+//! The futures of rare cases are boxed, because each write allocates and copies the whole future of its job.
 
 use super::{
     NotSent, VERIFY,
@@ -22,7 +24,7 @@ use quorate::{
     rules::{ids::Storage, sidecar::Condition},
     transport::grpc::{set_grpc_timeout, span::Span},
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use tower::Service as _;
@@ -68,9 +70,11 @@ impl Job {
     pub(crate) async fn run(self) -> Event<Payload> {
         let (shared, path) = (&self.shared, &*self.path);
         let executed = match self.request.method.as_str() {
-            VERIFY => digests::compare(shared, path, Comparison::of(&self.request), self.execution.expected).await,
+            VERIFY => {
+                Box::pin(digests::compare(shared, path, Comparison::of(&self.request), self.execution.expected)).await
+            }
             backup::RESTORE => {
-                let executed = backup::execute(shared, path, &self.request).await;
+                let executed = Box::pin(backup::execute(shared, path, &self.request)).await;
                 positions::check_restored(shared, path, self.execution.position).await;
                 executed
             }
@@ -97,14 +101,16 @@ impl Job {
         let _turn = turn.filter(|_| called.is_err());
 
         let (response, digest) = match called {
-            Ok((response, digest)) => (Payload { fingerprint: self.request.fingerprint, ..response }, digest),
+            Ok((response, digest)) => (response.with_fingerprint(self.request.fingerprint), digest),
             Err(Incomplete::Broken(error)) if error.is::<NotSent>() => {
                 return Input::Executed(Executed::NotSent).into();
             }
             Err(Incomplete::Broken(error)) if line.is_remote() && !error.is::<Expired>() => {
-                return self.broken(&line, Status::from_error(error)).await;
+                return Box::pin(self.broken(&line, Status::from_error(error))).await;
             }
-            Err(why @ Incomplete::Broken(_)) => return self.crashed_as_suspect(&line, &why.to_string()).await,
+            Err(why @ Incomplete::Broken(_)) => {
+                return Box::pin(self.crashed_as_suspect(&line, &why.to_string())).await;
+            }
             Err(why) => return self.crashed(&line, &why.to_string()),
         };
 
@@ -120,7 +126,7 @@ impl Job {
         }
         let is_built_in = shared.snapshots.built_in().is_some();
         if AMBIGUOUS.contains(&code) && !is_built_in {
-            return self.ambiguous(&line, code, response).await;
+            return Box::pin(self.ambiguous(&line, code, response)).await;
         }
         self.report_failure(&response);
         if is_built_in && self.is_replay() && matches!(code, Code::ResourceExhausted | Code::Unavailable) {
@@ -164,7 +170,8 @@ impl Job {
             let (head, body) = response.into_parts();
             shared.store.spool.receive_response(&head.headers, body, shared.options.write_bytes_max).await
         };
-        let responded = self.unless_expired(line, responded);
+        let responded = pin!(responded);
+        let responded = pin!(self.unless_expired(line, responded));
         let received = to_its_end(shared, &write.method, shared.options.write_timeout, responded).await;
         span.end(received.as_ref().ok().and_then(|(response, _)| response.code()).unwrap_or(Code::Unavailable));
         received
@@ -184,7 +191,7 @@ impl Job {
         };
         let is_late = began.elapsed() + TIMER_SLACK >= self.shared.options.write_timeout;
         if is_ambiguous && is_late && self.may_outlive_call(line) {
-            handlers::outwait_expired(&self.shared).await;
+            Box::pin(handlers::outwait_expired(&self.shared)).await;
             return Err(Incomplete::Broken(Expired.into()));
         }
         ended
@@ -197,7 +204,7 @@ impl Job {
         }
         let status = Status::internal(format!("the service has reset the call: {}", status.message()));
         self.wait_for_cancelled_handler(line).await;
-        self.resolve(Payload { fingerprint: self.request.fingerprint, ..Payload::of_status(status) }).await
+        self.resolve(Payload::of_status(status).with_fingerprint(self.request.fingerprint)).await
     }
 
     /// Whether the handler has ended follows from the code, and from what has become of the connection.

@@ -34,7 +34,7 @@ use digests::Comparison;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use quorate::rules::{backoff::Backoff, sidecar::Condition};
-use std::{io, pin::pin, time::Duration};
+use std::{any::Any, io, pin::pin, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
@@ -52,6 +52,10 @@ where
         + 'static,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
+    // Each box would cost every call three allocations.
+    if let Some(boxed) = (&service as &dyn Any).downcast_ref::<Service>() {
+        return boxed.clone();
+    }
     let boxed_body = |response: Response<B>| response.map(|body| Body::new(body.map_err(Into::into)));
     BoxCloneSyncService::new(service.map_response(boxed_body).map_err(Into::into))
 }

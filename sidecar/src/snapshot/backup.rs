@@ -91,8 +91,7 @@ impl Engine {
     pub async fn restore(&self, path: &str, route: Route, data: Data) -> Result<(), Error> {
         let body = Body::new(StreamBody::new(data.map_ok(Frame::data).err_into()));
         let received = self.shared.store.spool.receive(&http::HeaderMap::new(), body, u64::MAX).await;
-        let request =
-            Payload { method: RESTORE.to_owned(), ..received.map_err(|why| Error::Incomplete(why.into()))?.0 };
+        let request = received.map_err(|why| Error::Incomplete(why.into()))?.0.with_method(RESTORE);
         if let Some(service) = self.shared.snapshots.built_in() {
             service.check_restore(data_of(&request)).await.map_err(Error::Unrestorable)?;
         }

@@ -2,14 +2,15 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// With the rows of ten minutes at 1,000 writes a second, one new id in 16 is looked up in vain.
+/// With the rows of ten minutes at 1,000 writes a second, about one new id in 14 is looked up in vain.
 const COUNTERS: usize = 4 << 20;
 
 /// Rows are named by a hash of their key. A counter that has reached its maximum stays there, because its count is unknown.
 pub(super) struct RowFilter(Mutex<Vec<u8>>);
 
+/// Both are in one line of the processor's cache.
 fn places(row: u64) -> [usize; 2] {
-    [row, row >> 32].map(|half| half as usize % COUNTERS)
+    [row, row ^ (row >> 58)].map(|place| place as usize % COUNTERS)
 }
 
 impl RowFilter {
@@ -53,7 +54,7 @@ mod tests {
     fn a_row_stays_known_however_many_others_have_shared_its_counter() {
         for others in [1, 254, 255, 256, 1_000] {
             let filter = RowFilter::new();
-            let row = |number: u64| number << 32 | 1_000_000;
+            let row = |number: u64| (number.min(1) + 1) << 58 | number << 32;
             (0..=others).for_each(|number| filter.add(row(number)));
             assert!(filter.may_have(row(0)));
             (1..=others).for_each(|number| filter.remove(row(number)));

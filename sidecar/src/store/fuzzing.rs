@@ -13,7 +13,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 fn record<T: Serialize + DeserializeOwned>(input: &[u8]) -> bool {
     let Ok(value) = decode_value::<T>(b"key", input) else { return false };
-    let mut sealed = encode_value(b"key", &value).unwrap();
+    let mut sealed = encode_value(b"key", &value).unwrap().to_vec();
     assert!(encode_value(b"key", &decode_value::<T>(b"key", &sealed).unwrap()).unwrap() == sealed);
     assert!(decode_value::<T>(b"other key", &sealed).is_err());
     let bit = crate::checksum::of(input, 0) as usize % (8 * sealed.len());

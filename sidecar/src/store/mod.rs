@@ -374,7 +374,7 @@ impl Store {
             if service::purpose(&write.request) != Purpose::Write {
                 break;
             } else if !methods.contains(&write.request.method) {
-                methods.push(write.request.method);
+                methods.push(write.request.method.clone());
             }
         }
         Ok(methods)

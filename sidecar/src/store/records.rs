@@ -16,6 +16,7 @@ use crate::{
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, Slice};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
+    cell::Cell,
     collections::{BTreeMap, HashMap},
     io,
     ops::Range,
@@ -64,7 +65,7 @@ pub(super) struct Batch(BTreeMap<Slice, Option<Slice>>);
 impl Batch {
     pub(super) fn insert(&mut self, key: Vec<u8>, value: &impl Serialize) -> io::Result<()> {
         let sealed = encode_value(&key, value)?;
-        self.0.insert(key[..].into(), Some(sealed[..].into()));
+        self.0.insert(key[..].into(), Some(sealed));
         Ok(())
     }
 
@@ -87,8 +88,18 @@ fn seed(key: &[u8]) -> u64 {
     checksum::of(key, 0)
 }
 
-pub(super) fn encode_value(key: &[u8], value: &impl Serialize) -> io::Result<Vec<u8>> {
-    Ok(checksum::seal(encode_after(&[SEALED], value)?, seed(key)))
+pub(super) fn encode_value(key: &[u8], value: &impl Serialize) -> io::Result<Slice> {
+    thread_local! {
+        /// A new buffer would not be in the processor's cache.
+        static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    }
+    let mut bytes = BUFFER.take();
+    bytes.clear();
+    bytes.push(SEALED);
+    let bytes = checksum::seal(encode_after(bytes, value)?, seed(key));
+    let sealed = Slice::new(&bytes);
+    BUFFER.set(bytes);
+    Ok(sealed)
 }
 
 pub(super) fn decode_value<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> io::Result<T> {
