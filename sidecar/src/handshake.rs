@@ -56,9 +56,14 @@ impl Shared {
 }
 
 pub(crate) async fn open(shared: &Shared, to: &Storage, hello: &Hello) -> io::Result<Framed> {
-    let mut stream = offer(shared, to).await.inspect_err(|error| {
+    open_unreported(shared, to, hello).await.inspect_err(|error| {
         shared.findings.set("", to, Condition::Failing(format!("{} cannot connect: {error}", shared.name)));
-    })?;
+    })
+}
+
+/// For a stream that nothing needs yet, so that its failure is no finding.
+pub(crate) async fn open_unreported(shared: &Shared, to: &Storage, hello: &Hello) -> io::Result<Framed> {
+    let mut stream = offer(shared, to).await?;
     shared.findings.clear("", to, Kind::Failing);
     stream.write(hello).await?;
     stream.flush().await?;

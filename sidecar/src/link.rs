@@ -14,13 +14,14 @@ use futures_util::future::BoxFuture;
 use quorate::rules::{backoff::Backoff, ids::Storage};
 use std::{
     collections::BTreeMap,
+    future::ready,
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    sync::mpsc,
+    sync::{Notify, mpsc},
     task::yield_now,
     time::Instant,
 };
@@ -94,38 +95,67 @@ impl Arrivals {
 
 /// One stream, opened when it is needed. It closes with the last clone.
 #[derive(Clone)]
-pub(crate) struct Link(mpsc::Sender<Outgoing>);
+pub(crate) struct Link {
+    queue: mpsc::Sender<Outgoing>,
+    wanted: Arc<Notify>,
+}
 
 impl Link {
     pub(crate) fn to(shared: &Arc<Shared>, peer: Storage) -> Self {
         let (sender, queue) = mpsc::channel(QUEUE_MAX);
-        shared.spawn(run(Arc::clone(shared), peer, queue));
-        Self(sender)
+        let wanted = Arc::new(Notify::new());
+        shared.spawn(run(Arc::clone(shared), peer, queue, Arc::clone(&wanted)));
+        Self { queue: sender, wanted }
     }
 
     pub(crate) fn send(&self, message: Outgoing) {
-        let _ = self.0.try_send(message);
+        let _ = self.queue.try_send(message);
+    }
+
+    /// Tries once to open the stream without a message, so that a takeover does not wait for the handshakes.
+    pub(crate) fn warm(&self) {
+        self.wanted.notify_waiters();
     }
 }
 
-async fn run(shared: Arc<Shared>, peer: Storage, mut queue: mpsc::Receiver<Outgoing>) {
+async fn run(shared: Arc<Shared>, peer: Storage, mut queue: mpsc::Receiver<Outgoing>, wanted: Arc<Notify>) {
     let (mut backoff, mut retry_at) = (RECONNECT, Instant::now());
-    while let Some(first) = queue.recv().await {
-        let path = Arc::clone(&first.head.path);
-        if Instant::now() >= retry_at {
-            let began = Instant::now();
-            let hello = Hello::Messages { from: shared.name.clone(), versions: Versions::OWN };
-            if let Ok(stream) = handshake::open(&shared, &peer, &hello).await {
-                let Err(error) = pump(&shared, stream, first, &mut queue).await else { return };
-                tracing::debug!(%error, node = peer.as_str(), "a stream to a replica has ended");
-                shared.repositories.disconnected(None, &peer);
-                if began.elapsed() > CONNECT_WITHIN {
-                    backoff.reset();
-                }
+    let hello = Hello::Messages { from: shared.name.clone(), versions: Versions::OWN };
+    loop {
+        let warmed = async {
+            wanted.notified().await;
+            handshake::open_unreported(&shared, &peer, &hello).await
+        };
+        // A message does not wait for that attempt, which may be from before a partition has healed.
+        let (first, mut stream) = tokio::select! {
+            biased;
+            first = queue.recv() => match first {
+                Some(first) => (Some(first), None),
+                None => return,
+            },
+            warmed = warmed => (None, warmed.ok()),
+        };
+
+        let path = first.as_ref().map(|first| Arc::clone(&first.head.path));
+        let began = Instant::now();
+        let is_due = first.is_some() && began >= retry_at;
+        if is_due {
+            stream = handshake::open(&shared, &peer, &hello).await.ok();
+        }
+        if let Some(stream) = stream {
+            let Err(error) = pump(&shared, stream, first, &mut queue).await else { return };
+            tracing::debug!(%error, node = peer.as_str(), "a stream to a replica has ended");
+            shared.repositories.disconnected(None, &peer);
+            if began.elapsed() > CONNECT_WITHIN {
+                backoff.reset();
             }
+        }
+        if is_due {
             retry_at = Instant::now() + backoff.pause();
         }
-        shared.repositories.disconnected(Some(&path), &peer);
+        if let Some(path) = path {
+            shared.repositories.disconnected(Some(&path), &peer);
+        }
     }
 }
 
@@ -133,11 +163,17 @@ async fn run(shared: Arc<Shared>, peer: Storage, mut queue: mpsc::Receiver<Outgo
 async fn pump(
     shared: &Arc<Shared>,
     mut stream: Framed,
-    mut next: Outgoing,
+    mut first: Option<Outgoing>,
     queue: &mut mpsc::Receiver<Outgoing>,
 ) -> io::Result<()> {
     loop {
-        let Outgoing { head, entries, log, is_throttled } = next;
+        let next = tokio::select! {
+            biased;
+            Some(first) = ready(first.take()) => Some(first),
+            next = queue.recv() => next,
+            _ = stream.has_ended() => return Err(io::ErrorKind::ConnectionReset.into()),
+        };
+        let Some(Outgoing { head, entries, log, is_throttled }) = next else { return stream.shutdown().await };
         stream.write_message_head(&head).await?;
         for entry in entries {
             let index = entry.position.index;
@@ -157,14 +193,6 @@ async fn pump(
         if queue.is_empty() {
             stream.flush().await?;
         }
-        next = tokio::select! {
-            biased;
-            next = queue.recv() => match next {
-                Some(next) => next,
-                None => return stream.shutdown().await,
-            },
-            _ = stream.has_ended() => return Err(io::ErrorKind::ConnectionReset.into()),
-        };
     }
 }
 

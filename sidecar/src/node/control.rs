@@ -25,6 +25,8 @@ use tonic::{Status, Streaming, body::Body, server::Grpc};
 
 /// Maximum number of messages that wait to be sent to one supervisor.
 const QUEUE_MAX: usize = 16_384;
+/// In a virtual storage of up to so many nodes, each keeps a stream to all others. In a larger one many pairs share no repository.
+const WARM_NODES_MAX: usize = 9;
 
 type Outgoing = mpsc::Sender<Result<Bytes, Status>>;
 
@@ -247,6 +249,7 @@ impl Session<'_> {
         // The last `Hello` may be a late one, or from a supervisor without the database.
         if self.is_deciding {
             node.membership.learn(&self.hello);
+            self.warm_links();
         }
         node.supervisors.with(self.number, |supervisor| supervisor.deciding_at = self.is_deciding.then(Instant::now));
         while self.tasks.try_join_next().is_some() {}
@@ -274,6 +277,15 @@ impl Session<'_> {
             usage: *node.meter.last.borrow(),
         };
         send(self.outgoing, &SidecarMessage::Report { report, details })
+    }
+
+    fn warm_links(&self) {
+        let Hello { storage, addresses, .. } = &self.hello;
+        if addresses.len() <= WARM_NODES_MAX {
+            for peer in addresses.keys().filter(|peer| *peer != storage) {
+                self.node.engine.shared.link(peer.clone(), false).warm();
+            }
+        }
     }
 
     fn tell(&self, seen: Roster) -> Result<(), Status> {
