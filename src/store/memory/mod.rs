@@ -115,6 +115,15 @@ impl MemoryStore {
 
     /// Runs one transaction: applies injected faults, then runs `work` under the lock.
     fn call<'a, T: Send + 'a>(&'a self, op: StoreOp, work: impl FnOnce(&mut State) -> T + Send + 'a) -> Answer<'a, T> {
+        self.call_boxed(op, Box::new(work))
+    }
+
+    /// Compiled once for each result type instead of each operation.
+    fn call_boxed<'a, T: Send + 'a>(
+        &'a self,
+        op: StoreOp,
+        work: Box<dyn FnOnce(&mut State) -> T + Send + 'a>,
+    ) -> Answer<'a, T> {
         Box::pin(async move {
             link::pass(self.link.as_ref(), op, Passing::Call).await?;
             self.faults.before(op).await?;

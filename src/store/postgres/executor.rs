@@ -27,6 +27,8 @@ use futures_util::{
 };
 use std::time::Duration;
 
+type Rows = BoxStream<'static, QueryResult<ResultRow>>;
+
 /// Each statement takes a connection from the pool, and is a transaction of its own.
 #[derive(Clone, Copy)]
 pub(super) struct Executor<'a> {
@@ -72,7 +74,16 @@ impl PostgresStore {
 pub(super) trait Loads<'a, U>: LoadQuery<'a, Executor<'a>, U> + RunQueryDsl<Executor<'a>> + Send + 'a {}
 impl<'a, U, Q: LoadQuery<'a, Executor<'a>, U> + RunQueryDsl<Executor<'a>> + Send + 'a> Loads<'a, U> for Q {}
 
+// These take the query as a trait object, so that they are compiled once.
 impl<'a> Executor<'a> {
+    fn rows(self, query: &dyn QueryFragment<Pg>) -> BoxFuture<'a, QueryResult<Rows>> {
+        self.send(query).map_ok(|response| stream::iter(response.rows).map(Ok).boxed()).boxed()
+    }
+
+    fn affected(self, statement: &dyn QueryFragment<Pg>) -> BoxFuture<'a, QueryResult<usize>> {
+        self.send(statement).map_ok(|response| response.affected).boxed()
+    }
+
     fn send(self, query: &dyn QueryFragment<Pg>) -> impl Future<Output = QueryResult<Response>> + use<'a> {
         let request = Request::new(self.op, query);
         let response = async move { self.store.send(self.op, &request?, self.time_limit).await };
@@ -97,7 +108,7 @@ impl SimpleAsyncConnection for Executor<'_> {
 impl<'a> AsyncConnectionCore for Executor<'a> {
     type ExecuteFuture<'conn, 'query> = BoxFuture<'a, QueryResult<usize>>;
     type LoadFuture<'conn, 'query> = BoxFuture<'a, QueryResult<Self::Stream<'conn, 'query>>>;
-    type Stream<'conn, 'query> = BoxStream<'static, QueryResult<ResultRow>>;
+    type Stream<'conn, 'query> = Rows;
     type Row<'conn, 'query> = ResultRow;
     type Backend = Pg;
 
@@ -105,13 +116,13 @@ impl<'a> AsyncConnectionCore for Executor<'a> {
     where
         T: AsQuery<Query: QueryFragment<Pg> + QueryId + 'query> + 'query,
     {
-        self.send(&query.as_query()).map_ok(|response| stream::iter(response.rows).map(Ok).boxed()).boxed()
+        self.rows(&query.as_query())
     }
 
     fn execute_returning_count<'conn, 'query, T>(&'conn mut self, statement: T) -> Self::ExecuteFuture<'conn, 'query>
     where
         T: QueryFragment<Pg> + QueryId + 'query,
     {
-        self.send(&statement).map_ok(|response| response.affected).boxed()
+        self.affected(&statement)
     }
 }

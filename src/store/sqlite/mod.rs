@@ -43,6 +43,7 @@ use connect::{DatabaseFile, LastFailure, Manager};
 use diesel::prelude::*;
 use error::{Failure, LockWatch};
 use std::{
+    any::Any,
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
 };
@@ -187,7 +188,7 @@ impl SqliteStore {
         T: Send + 'static,
         F: FnOnce(&mut SqliteConnection) -> QueryResult<T> + Send + 'static,
     {
-        self.read(op, |conn| conn.transaction(work))
+        downcast(op, self.read_erased(self.inner.deadline, op, in_transaction(erase(work))))
     }
 
     /// Runs a read with the given deadline.
@@ -196,6 +197,10 @@ impl SqliteStore {
         T: Send + 'static,
         F: FnOnce(&mut SqliteConnection) -> QueryResult<T> + Send + 'static,
     {
+        downcast(op, self.read_erased(deadline, op, erase(work)))
+    }
+
+    fn read_erased(&self, deadline: Duration, op: StoreOp, work: Work) -> Answer<'_, Erased> {
         let inner = Arc::clone(&self.inner);
         Box::pin(bounded(op, deadline, move || {
             let mut connection = inner.connection(op)?;
@@ -209,6 +214,10 @@ impl SqliteStore {
         T: Send + 'static,
         F: FnOnce(&mut SqliteConnection) -> QueryResult<T> + Send + 'static,
     {
+        downcast(op, self.write_erased(op, erase(work)))
+    }
+
+    fn write_erased(&self, op: StoreOp, work: Work) -> Answer<'_, Erased> {
         let inner = Arc::clone(&self.inner);
         Box::pin(async move {
             let permit = tokio::time::timeout(connect::max_wait(inner.busy_timeout), inner.turns.wait(op));
@@ -240,6 +249,28 @@ impl Inner {
             None => self.lock.report_busy(op, error),
         })
     }
+}
+
+/// An operation with its types erased, so that the task, the timeout and the transaction are compiled once for all operations.
+type Work = Box<dyn FnOnce(&mut SqliteConnection) -> QueryResult<Erased> + Send>;
+type Erased = Box<dyn Any + Send>;
+
+fn erase<T: Send + 'static>(work: impl FnOnce(&mut SqliteConnection) -> QueryResult<T> + Send + 'static) -> Work {
+    Box::new(|conn| Ok(Box::new(work(conn)?)))
+}
+
+fn in_transaction(work: Work) -> Work {
+    Box::new(|conn| conn.transaction(work))
+}
+
+/// Restores the result type that [`erase`] has removed.
+fn downcast<T: 'static>(op: StoreOp, result: Answer<'_, Erased>) -> Answer<'_, T> {
+    Box::pin(async move {
+        match result.await?.downcast() {
+            Ok(value) => Ok(*value),
+            Err(_) => Err(StoreError::with_source(op, StoreErrorKind::Other, "the result has an unexpected type")),
+        }
+    })
 }
 
 /// Runs blocking work on a separate thread. After the deadline the work continues, since each of its own waits is
