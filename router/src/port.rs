@@ -4,6 +4,7 @@ use crate::{
     certificate::{Certificate, read_client_authorities},
     options::RouterOptions,
 };
+use futures_util::future::BoxFuture;
 use quorate::config::Watched;
 use rustls::ServerConfig;
 use std::{io, net::TcpListener, path::Path, pin::Pin, sync::Arc, time::Duration};
@@ -96,7 +97,12 @@ pub trait Io: AsyncRead + AsyncWrite + Send {}
 impl<T: AsyncRead + AsyncWrite + Send> Io for T {}
 
 /// Makes the TLS handshake, if there is to be one.
-pub async fn secured(socket: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Pin<Box<dyn Io>>> {
+pub fn secured(socket: TcpStream, tls: Option<TlsAcceptor>) -> BoxFuture<'static, io::Result<Pin<Box<dyn Io>>>> {
+    // Boxed, so that the stream is compiled in this crate: the binary's is optimized for size.
+    Box::pin(handshake(socket, tls))
+}
+
+async fn handshake(socket: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Pin<Box<dyn Io>>> {
     let Some(tls) = tls else { return Ok(Box::pin(socket)) };
     let secured = timeout(HANDSHAKE_MAX, tls.accept(socket)).await;
     Ok(Box::pin(secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??))

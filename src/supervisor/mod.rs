@@ -88,6 +88,8 @@ use weak::WeakSupervisor;
 #[cfg(feature = "grpc")]
 use crate::transport::grpc::GrpcTransport;
 #[cfg(feature = "grpc")]
+use futures_util::future::BoxFuture;
+#[cfg(feature = "grpc")]
 type DefaultConnection = <GrpcTransport as Transport>::Connection;
 #[cfg(not(feature = "grpc"))]
 type DefaultConnection = ();
@@ -218,24 +220,35 @@ impl Supervisor {
         let checked = move || config.validate().and_then(|()| health::nodes::check_addresses(&config)).map(|()| config);
         let config = reload::on_another_thread(checked).await??;
         let transport = customise(open::transport(&config)?);
-        let mut cancelled = std::pin::pin!(cancelled);
-        let store = tokio::select! {
-            biased;
-            () = &mut cancelled => return Err(Error::Stopped),
-            store = retry::retry_while_unavailable(config.start_timeout, "open", || open::open_store(&config)) => store?,
-        };
-        let ports = Ports { store: Arc::clone(&store), transport, meter };
-        let started = Self::launch(config.clone(), ports, cancelled).await;
-        match started {
-            Ok(supervisor) => {
-                supervisor.inner.owns_store.store(true, std::sync::atomic::Ordering::Release);
-                Ok(supervisor)
+        Self::open_and_launch(config, transport, meter, Box::pin(cancelled)).await
+    }
+
+    /// Neither generic nor `async`, so that the actors are compiled in this crate, with its optimization level, and not in each caller's.
+    fn open_and_launch(
+        config: Config,
+        transport: GrpcTransport,
+        meter: Meter,
+        mut cancelled: BoxFuture<'_, ()>,
+    ) -> BoxFuture<'_, Result<Supervisor, Error>> {
+        Box::pin(async move {
+            let store = tokio::select! {
+                biased;
+                () = &mut cancelled => return Err(Error::Stopped),
+                store = retry::retry_while_unavailable(config.start_timeout, "open", || open::open_store(&config)) => store?,
+            };
+            let ports = Ports { store: Arc::clone(&store), transport, meter };
+            let started = Self::launch(config.clone(), ports, cancelled).await;
+            match started {
+                Ok(supervisor) => {
+                    supervisor.inner.owns_store.store(true, std::sync::atomic::Ordering::Release);
+                    Ok(supervisor)
+                }
+                Err(error) => {
+                    stop::close(store.as_ref()).await;
+                    Err(error)
+                }
             }
-            Err(error) => {
-                stop::close(store.as_ref()).await;
-                Err(error)
-            }
-        }
+        })
     }
 }
 
