@@ -2,10 +2,11 @@
 //!
 //! A database session belongs to the runtime that opened it, so no call of the database runs on a worker, which may end.
 
+use futures_util::{FutureExt, future::BoxFuture};
 use std::{future::Future, io, thread};
 use tokio::{
     runtime::{Builder, Handle},
-    sync::mpsc,
+    sync::{mpsc, oneshot},
 };
 
 /// A thread with a runtime of its own. Ends with the last clone.
@@ -35,12 +36,19 @@ impl Background {
 
     /// Starts a task.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, so that tokio's task code is compiled once for all callers.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         self.runtime.spawn(task);
     }
 
     /// Runs a call there. `None`: the supervisor is stopping.
     pub async fn run<T: Send + 'static>(&self, call: impl Future<Output = T> + Send + 'static) -> Option<T> {
-        self.runtime.spawn(call).await.ok()
+        let (sender, result) = oneshot::channel();
+        self.spawn(call.map(|value| drop(sender.send(value))));
+        result.await.ok()
     }
 }
 

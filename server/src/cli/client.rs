@@ -6,6 +6,7 @@ use super::{
     tls::TlsFlags,
 };
 use base64::{Engine, prelude::BASE64_STANDARD as STANDARD};
+use futures_util::FutureExt as _;
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::{
     HeaderMap, Request, Response, StatusCode,
@@ -138,7 +139,8 @@ impl Client {
 
     async fn whole(&self, method: &str, path: &str, body: Bytes, key: &str) -> Result<Bytes, Trouble> {
         let deadline = Instant::now() + self.limit;
-        let response = self.open(method, path, body, key).await?;
+        // Boxed, or this large future would be part of every command's.
+        let response = self.open(method, path, body, key).boxed().await?;
         let body = timeout_at(deadline, response.into_body().collect()).await.ok().and_then(Result::ok);
         let body = body.ok_or_else(|| Trouble::new(Exit::Unreachable, "the answer stopped before its end"))?;
         Ok(body.to_bytes())

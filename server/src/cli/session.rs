@@ -6,6 +6,7 @@ use super::{
     exit::{Exit, Trouble},
     print::{Output, Printer, note},
 };
+use futures_util::future::LocalBoxFuture;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -58,6 +59,11 @@ impl Cli {
 
 /// Runs on the calling thread: the kernel kills child processes when the thread that started them ends.
 pub(crate) fn block_on(command: impl Future<Output = Result<Exit, Trouble>>) -> Result<Exit, Trouble> {
+    block_on_boxed(Box::pin(command))
+}
+
+/// Not generic, so that the runtime's loop is compiled once for all commands.
+fn block_on_boxed(command: LocalBoxFuture<'_, Result<Exit, Trouble>>) -> Result<Exit, Trouble> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Trouble::new(Exit::Unreachable, error.to_string()))?.block_on(command)
 }
