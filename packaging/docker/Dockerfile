@@ -2,7 +2,7 @@
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --locked --release --package quorate-server --features otlp --bin quorate
+RUN cargo build --locked --profile dist --package quorate-server --features otlp --bin quorate
 
 FROM debian:bookworm-slim
 # Certificate authorities, for TLS to the database and the nodes.
@@ -13,7 +13,7 @@ RUN apt-get update \
  && useradd --uid 10001 --gid quorate --home-dir /var/lib/quorate --no-create-home --shell /usr/sbin/nologin quorate \
  && install --directory --owner=quorate --group=quorate --mode=0750 /run/quorate /var/lib/quorate \
  && install --directory /etc/quorate
-COPY --from=build /source/target/release/quorate /usr/bin/quorate
+COPY --from=build /source/target/dist/quorate /usr/bin/quorate
 
 # Numeric, so that Kubernetes can tell that it is not root.
 USER 10001:10001

@@ -113,6 +113,14 @@ fn the_supervisors_have_stable_names_and_their_files() {
 }
 
 #[test]
+fn the_image_has_the_binary_of_the_profile_for_packages() {
+    let dockerfile = read(DOCKERFILE);
+    assert!(read("Cargo.toml").contains("\n[profile.dist]\n"));
+    assert!(dockerfile.contains(" --profile dist "));
+    assert!(dockerfile.contains("/target/dist/quorate "));
+}
+
+#[test]
 fn the_image_runs_the_daemon_without_root() {
     let dockerfile = read(DOCKERFILE);
     let last = |instruction: &str| {
