@@ -100,6 +100,15 @@ fn background_operations_are_cut_within_100_ms_and_one_cut_at_a_time() {
 }
 
 #[test]
+fn a_large_cut_gets_the_time_that_a_slow_link_needs() {
+    for (bytes, expected) in [(0, "4s: Expire"), (60 << 20, "34s: Expire")] {
+        let mut gate = Script::new();
+        assert_eq!([gate.change_files(Forced), gate.step(Input::Weighed(bytes))], ["Cut", ""]);
+        assert_eq!(gate.wait(), expected);
+    }
+}
+
+#[test]
 fn a_response_leaves_only_after_the_cut_with_its_operations() {
     let mut gate = Script::new();
     gate.change_files(Forced);

@@ -19,7 +19,7 @@ pub const PROGRAM_FAILED: u64 = u64::MAX;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Programs {
-    /// The repositories that the node leads, and those whose last start on it has failed within the last minutes.
+    /// The repositories that the node leads, and those whose last start on it has failed within the last minute.
     pub runs: Vec<ProgramRun>,
     /// The methods that have outlasted `--settle`, and that `--long` does not list.
     pub long_methods: BTreeSet<String>,

@@ -11,6 +11,7 @@ use std::{
         fs::{FileExt as _, symlink},
         net::UnixListener,
     },
+    time::{Duration, Instant},
 };
 
 impl Files {
@@ -77,6 +78,17 @@ fn a_program_that_does_not_start_is_reported_and_moves_to_a_node_where_it_does()
     files.site.until_says("s1", &format!("node {fit}"), "main is running");
     files.put("a", b"a").unwrap();
     assert_eq!(files.primary(), fit);
+}
+
+#[test]
+fn the_failure_of_a_removed_repository_is_no_longer_reported() {
+    let Some(mut files) = Files::with_prelude("exit 17") else { return };
+    files.start_all();
+    files.site.until_says("s1", "status", "The program of main has failed on");
+    files.site.change("s1", "repo remove main");
+    let removed = Instant::now();
+    until("no report names it", || !files.site.ask("s1", "status").1.contains("The program of main"));
+    assert!(removed.elapsed() < Duration::from_secs(40), "it has only expired");
 }
 
 #[test]
