@@ -85,3 +85,50 @@ pub(crate) fn decode_entry(frame: &Bytes) -> io::Result<Entry<Payload>> {
         .into()
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        protocol::{Claim, Kind, Message, Position, RequestId, Round, Standing, State, Status},
+        wire::MessageHead,
+    };
+    use quorate::rules::ids::RepositoryId;
+
+    fn at(index: u64) -> Position {
+        Position { epoch: "1.2".parse().unwrap(), index, run: 7 }
+    }
+
+    #[test]
+    fn an_entry_has_the_bytes_of_version_3_and_no_part_of_them_is_one() {
+        let mut request =
+            Payload::of("body".into()).with_method("/m").with_fingerprint(Some(Fingerprint { caller: 8, request: 9 }));
+        request.headers = (&http::HeaderMap::from_iter([(http::header::TE, 1.into())])).into();
+        let write = Logged { id: RequestId(5), request, response: Payload::of(Bytes::new()), digest: Some(6) };
+        let frame = Bytes::from(encode_entry(&Entry { previous: at(3), position: at(4), write: Some(write) }).unwrap());
+        let positions_and_id = b"\x031.2\x03\x07\x031.2\x04\x07\x01\x05".as_slice();
+        let request = b"\x02/m\x0b\0\0\0\x02te\0\0\0\x011\0\x04\x01\x04body\0\x01\x08\x09\0";
+        assert_eq!(frame, [positions_and_id, request, b"\0\0\0\0\x01\0\0\0\0", b"\x01\x06"].concat());
+        assert_eq!(encode_entry(&decode_entry(&frame).unwrap()).unwrap(), frame);
+        assert!((0..frame.len()).all(|length| decode_entry(&frame.slice(..length)).is_err()));
+    }
+
+    #[test]
+    fn a_status_has_the_bytes_of_version_3() {
+        let kind = Kind::Status(Status {
+            round: Round { run: 7, number: 8 },
+            state: State::At(at(4)),
+            received: 5,
+            has_gap: true,
+            is_importing: false,
+            lacks_service: false,
+            recorded: None,
+            dissent: None,
+        });
+        let claim = Claim { repository: RepositoryId(1), epoch: at(0).epoch, primary: "g1".parse().ok() };
+        let head =
+            MessageHead { path: "a".into(), message: Message { claim, kind }, standing: Some(Standing::default()) };
+        let expected = b"\x01a\x02\x031.2\x01\x02g1\x04\x07\x08\x03\x031.2\x04\x07\x05\x01\0\0\0\0\x01\0\0";
+        assert_eq!(encode(&head, 0).unwrap(), expected);
+    }
+}

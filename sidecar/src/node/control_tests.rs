@@ -94,14 +94,14 @@ async fn a_supervisor_with_an_outdated_list_of_nodes_cuts_no_sidecar_off() {
     let (sidecar, _directory) = sidecar();
     let address = |name: &str| sidecar.node.membership.peer(&name.parse().unwrap()).unwrap().0.to_string();
     let connect = |addresses| Supervisor::connect(&sidecar, ToSidecar::Hello(hello(addresses)));
-    let mut current = connect(&[("g2", "tcp://new:1"), ("g3", "tcp://added:1")]).await;
+    let mut current = connect(&[("g2", "tcp://127.0.0.2:1"), ("g3", "tcp://127.0.0.3:1")]).await;
     current.heartbeat(true).await;
-    let mut outdated = connect(&[("g2", "tcp://old:1")]).await;
+    let mut outdated = connect(&[("g2", "tcp://127.0.0.4:1")]).await;
     outdated.heartbeat(false).await;
-    assert_eq!(address("g3"), "tcp://added:1");
+    assert_eq!(address("g3"), "tcp://127.0.0.3:1");
     current.heartbeat(true).await;
     outdated.heartbeat(false).await;
-    assert_eq!(address("g2"), "tcp://new:1");
+    assert_eq!(address("g2"), "tcp://127.0.0.2:1");
 }
 
 #[tokio::test(start_paused = true)]
@@ -201,4 +201,21 @@ async fn a_check_goes_to_one_deciding_supervisor_and_to_another_when_that_has_le
     first.incoming.message().await.unwrap_err();
     advance(Duration::from_secs(1)).await;
     assert_eq!(second.heartbeat(true).await.0, [check]);
+}
+
+#[tokio::test]
+async fn a_node_connects_to_its_peers_before_it_has_a_message_and_reports_no_failure_of_that() {
+    let (sidecar, _directory) = sidecar();
+    let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("tcp://{}", peer.local_addr().unwrap());
+    let mut supervisor = Supervisor::connect(&sidecar, ToSidecar::Hello(hello(&[("g2", &address)]))).await;
+    let two_attempts = async {
+        for _ in 0..2 {
+            while peer.accept().now_or_never().is_none() {
+                supervisor.heartbeat(true).await;
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), two_attempts).await.unwrap();
+    assert!(sidecar.node.engine.findings().0.iter().all(|finding| finding.storage.as_str() != "g2"));
 }

@@ -58,7 +58,8 @@ mod tests {
             (0..=others).for_each(|number| filter.add(row(number)));
             assert!(filter.may_have(row(0)));
             (1..=others).for_each(|number| filter.remove(row(number)));
-            assert!(filter.may_have(row(0)) && !filter.may_have(row(1)));
+            assert!(filter.may_have(row(0)));
+            assert_eq!(filter.may_have(row(1)), others >= 255);
         }
     }
 }

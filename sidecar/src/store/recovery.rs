@@ -67,10 +67,13 @@ impl Drop for OpenLog {
     }
 }
 
-/// This record makes a witness obsolete, so the same commit has the intents of that witness. It also migrates a log of format 1.
+/// This record makes a witness obsolete, so the same commit has the intents of that witness.
 fn store_run(records: &Records, run: &Run, intents: &HashSet<Intent>) -> io::Result<()> {
     let mut batch = Batch::default();
-    batch.insert_format(FORMAT)?;
+    if !run.is_closed {
+        // Migrates a log of format 1.
+        batch.insert_format(FORMAT)?;
+    }
     batch.insert(RUN_KEY.into(), run)?;
     if !intents.is_empty() {
         for row in records.prefix(b"h") {

@@ -318,3 +318,61 @@ async fn a_process_that_is_killed_during_flushes_and_compactions_leaves_neither_
     let (index, is_doubted, is_lost) = reopened(directory.path());
     assert!(!is_doubted && !is_lost, "at {index}: {:?}", Quarantine::of(directory.path()).note());
 }
+
+#[tokio::test]
+async fn an_intent_in_the_witness_outlasts_any_restart_until_it_has_ended() {
+    for is_killed in [false, true] {
+        for (then, is_kept) in [("nothing", true), ("persist", true), ("drop", false), ("append", false)] {
+            let directory = tempfile::tempdir().unwrap();
+            let (store, mut head) = with_log(directory.path(), &[10]).await;
+            let before = volume(&store);
+            assert!(store.note_intent(&"a".into(), &mut head).unwrap() && volume(&store) == before);
+            match then {
+                "persist" => store.persist("a", &head, &Durable::default()).and(store.forget_intent("a", &head)),
+                "drop" => store.set_intent("a", &mut head, false),
+                "append" => {
+                    store.append("a", &mut head, second(2), Entry { previous: at(1), position: at(2), write: None })
+                }
+                _ => Ok(()),
+            }
+            .unwrap();
+            assert_eq!(store.load("a").unwrap().1.has_intent, is_kept, "{then}");
+
+            let all = volume(&store);
+            if is_killed {
+                crash(store, &all)
+            } else {
+                drop(store)
+            }
+            for _restart in 0..2 {
+                let (_, stored) = Store::open(directory.path(), None).unwrap().load("a").unwrap();
+                assert_eq!((stored.has_intent, stored.has_rebooted), (is_kept, false), "{then}, killed: {is_killed}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_witness_that_may_have_lost_an_intent_proves_nothing() {
+    let damages: [fn(&mut Vec<u8>); 3] =
+        [|bytes| bytes.truncate(24), |bytes| bytes[24] ^= 1, |bytes| bytes[24..].fill(0)];
+    for damage in damages {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, mut head) = with_log(directory.path(), &[10]).await;
+        store.note_intent(&"a".into(), &mut head).unwrap();
+        let mut files = [read_files(&witness_of(&store)), volume(&store)].concat();
+        damage(&mut files[0].1);
+        crash(store, &files);
+        assert_eq!(reopened(directory.path()), (1, true, false));
+    }
+}
+
+#[test]
+fn a_full_witness_takes_no_intent_until_one_has_ended() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(directory.path(), None).unwrap();
+    let note = |number: usize| store.note_intent(&number.to_string().into(), &mut Head::default()).unwrap();
+    assert!((0..witness::SLOTS).all(note) && !note(witness::SLOTS));
+    store.forget_intent("7", &Head::default()).unwrap();
+    assert!(note(witness::SLOTS) && store.load("8").unwrap().1.has_intent);
+}

@@ -1,5 +1,6 @@
 use super::*;
 use crate::protocol::{Logged, REQUEST_TTL};
+use futures_util::future::join_all;
 use http_body_util::{BodyExt as _, Full};
 use std::process::Command;
 
@@ -130,4 +131,35 @@ async fn a_log_of_a_later_format_is_refused() {
     let refused = Store::open(directory.path(), None).err().unwrap();
     assert_eq!(refused.to_string(), "the log has format 3, and this version reads 1 to 2");
     assert!(!directory.path().join("damaged").exists());
+}
+
+#[tokio::test]
+async fn a_request_id_is_looked_up_from_its_commit_until_its_expiry_also_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let known =
+        |store: &Store| Vec::from_iter((0..200).filter(|id| store.may_have_response(1, RequestId(*id)).unwrap()));
+    assert_eq!(known(&with_log(directory.path(), &[10; 100]).await.0), Vec::from_iter(1..=100));
+
+    let store = Store::open(directory.path(), None).unwrap();
+    store.add_response(1, second(100), RequestId(150), &Payload::of("of a snapshot".into())).unwrap();
+    Sweeper::default().sweep(&store, second(99).after(REQUEST_TTL), HOUR, u64::MAX).unwrap();
+    assert_eq!(known(&store), [99, 100, 150]);
+    store.records().unwrap().verify().unwrap();
+}
+
+#[tokio::test]
+async fn the_changes_of_many_repositories_share_a_commit_and_its_failure() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Arc::new(Store::open(directory.path(), None).unwrap());
+    let (batches, serve) = Batches::new(Arc::clone(&store));
+    tokio::spawn(serve);
+    let persist = async |number: u32| {
+        batches.commit(store.durable_change(&number.to_string(), &Head::default(), &Durable::default())?).await
+    };
+    let before = store.records().unwrap().verify().unwrap();
+    assert!(join_all((0..20).map(persist)).await.iter().all(Result::is_ok));
+    assert_eq!((store.records().unwrap().verify().unwrap(), store.paths().unwrap().count()), (before + 1, 20));
+
+    fs::remove_file(directory.path().join("log/0.jnl")).unwrap();
+    assert!(join_all((0..20).map(persist)).await.iter().all(Result::is_err));
 }

@@ -11,6 +11,7 @@ mod metadata;
 mod recorded;
 mod retries;
 mod services;
+mod upstream;
 mod versions;
 
 use bytes::Bytes;

@@ -10,6 +10,7 @@ use quorate::rules::{
         RequestKind, Route, State, ToSidecar, Totals, Usage,
     },
 };
+use quorate_sidecar::protocol::Message;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Debug, fs, path::PathBuf, sync::Mutex};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, DuplexStream};
@@ -92,8 +93,24 @@ async fn play_every_message(cluster: &Arc<Cluster>) {
     until_idle(cluster).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn the_recorded_history_has_every_kind_of_message() {
+/// The messages in a stream, as text.
+fn messages(mut stream: &[u8]) -> String {
+    let mut text = String::new();
+    // The offer has neither the complement of its length nor a checksum.
+    let (mut before, mut after) = (4, 0);
+    while let Some(length) = stream.first_chunk().map(|length| u32::from_be_bytes(*length) as usize)
+        && let Some(frame) = stream.split_off(..before + length + after)
+    {
+        if let Ok(("a", message)) = postcard::from_bytes::<(&str, Message<u64>)>(&frame[before..]) {
+            text += &format!("{message:?}");
+        }
+        (before, after) = (8, 8);
+    }
+    text
+}
+
+/// All streams of a new cluster.
+async fn streams_during(history: impl AsyncFnOnce(&Arc<Cluster>)) -> Vec<Arc<Tapped>> {
     let cluster = Cluster::start(|_| {}).await;
     for node in &cluster.nodes {
         *node.unread.lock().unwrap() = Some(Vec::new());
@@ -112,13 +129,33 @@ async fn the_recorded_history_has_every_kind_of_message() {
     });
     tokio::select! {
         () = network => {}
-        () = play_every_message(&cluster) => {}
+        () = history(&cluster) => {}
     }
+    streams
+}
 
+#[tokio::test(start_paused = true)]
+async fn each_replica_acknowledges_a_write_once() {
+    let streams = streams_during(async |cluster| {
+        for _ in 0..200 {
+            cluster.append("a", "line").await;
+        }
+    })
+    .await;
+    let all: String = streams.iter().map(|stream| messages(&stream.sent.lock().unwrap())).collect();
+    let statuses = all.matches("Status {").count();
+    assert!((400..500).contains(&statuses), "{statuses}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_recorded_history_has_every_kind_of_message() {
+    let streams = streams_during(play_every_message).await;
     // The shortest stream with each of these is enough.
     let with = |text: &str, direction: fn(&Tapped) -> &Mutex<Vec<u8>>| {
         let all = streams.iter().map(|stream| direction(stream).lock().unwrap().clone());
-        all.filter(|bytes| String::from_utf8_lossy(bytes).contains(text)).min_by_key(Vec::len).expect(text)
+        all.filter(|bytes| String::from_utf8_lossy(bytes).contains(text) || messages(bytes).contains(text))
+            .min_by_key(Vec::len)
+            .expect(text)
     };
     let kinds =
         ["Recover", "Append", "Joined", "Upheld", "Status", "Tail", "route", "Superseded", "Export", "xxxxxxxx"];
