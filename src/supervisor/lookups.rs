@@ -131,12 +131,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     ) -> Result<PrimaryAnswer, Error> {
         let mut consensus = self.consensus();
         let mut retry = RETRY;
+        let began = Instant::now();
         loop {
             // Registered before the lookup, so that no change is missed.
             let mut change = pin!(self.inner.primaries.next_change(target));
             change.as_mut().enable();
             consensus.mark_unchanged();
-            match self.recent_enough(target, min_epoch).await {
+            match self.recent_enough(target, min_epoch, began.elapsed()).await {
                 Ok(Some(answer)) => return Ok(answer),
                 Ok(None) => {}
                 Err(error) if error.is_retryable() && self.ended().is_none() => *last = error,
@@ -151,11 +152,22 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// The cached primary, or the current one if the cached one is too old.
-    async fn recent_enough(&self, target: &Target, min_epoch: Option<Epoch>) -> Result<Option<PrimaryAnswer>, Error> {
+    async fn recent_enough(
+        &self,
+        target: &Target,
+        min_epoch: Option<Epoch>,
+        waited: Duration,
+    ) -> Result<Option<PrimaryAnswer>, Error> {
         let is_recent = |answer: &PrimaryAnswer| min_epoch.is_none_or(|least| answer.epoch >= Some(least));
         let known = self.lookup(target, Freshness::Cached).await?;
         if is_recent(&known) {
             return Ok(Some(known));
+        }
+        // The verdict about a node that has just failed wakes its callers. Their reads would only delay the votes.
+        let node = self.node(&NodeId::new(known.virtual_storage.clone(), known.storage.clone()));
+        let has_failed = node.is_some_and(|node| !node.is_healthy());
+        if has_failed && waited < RETRY.next() && self.feed_status() == FeedStatus::Listening {
+            return Ok(None);
         }
         let found = self.lookup(target, Freshness::Latest).await?;
         Ok(is_recent(&found).then_some(found))

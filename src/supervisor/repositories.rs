@@ -124,6 +124,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         self.within(self.inner.store.election_facts(target)).await?.ok_or(Error::RepositoryNotFound)
     }
 
+    /// [`Supervisor::repository`] without the votes, for callers that decide no election.
+    pub(super) async fn replica_facts(&self, repository: RepositoryId) -> Result<ElectionSnapshot, Error> {
+        self.within(self.inner.store.replica_facts(&Target::Id(repository))).await?.ok_or(Error::RepositoryNotFound)
+    }
+
     /// Deletes a repository by id. `fence` contains the epoch and primary known to the caller; only profile `praefect`
     /// accepts calls without it. Errors: [`Error::RepositoryNotFound`], [`Error::StaleEpoch`], [`Error::Refused`]. After
     /// [`Error::Sidecar`] it is deleted, but routers that do not reach the database may still write to it.

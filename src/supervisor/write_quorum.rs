@@ -143,7 +143,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         // Fills the cache. Without it the next write reads again.
         let _ = self.storages.consistent_storages(&target).await;
         let (at, cached) = (Instant::now(), cached());
-        let facts = self.repository(&Target::Id(id)).await?.facts;
+        let facts = self.replica_facts(id).await?.facts;
         let (version, set, up_to_date) =
             ((facts.era, facts.facts_version), self.replica_set(&facts), facts.up_to_date());
         let replicas = Arc::new(Replicas { at, cached, configured, version, set, up_to_date });

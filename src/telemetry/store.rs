@@ -134,11 +134,15 @@ impl ChangeFeed for MeteredStore {
 impl ElectionStore for MeteredStore {
     timed! {
         ElectionFacts: election_facts(target: &'a Target) -> Option<ElectionSnapshot>;
+        ElectionFacts: replica_facts(target: &'a Target) -> Option<ElectionSnapshot>;
         ElectionFacts: incumbent(target: &'a Target) -> Option<Incumbent>;
         PrimaryHistory: primary_history(repository: RepositoryId, limit: u32) -> Vec<PrimaryChange>;
         PrimaryHistory: primary_history_until(repository: RepositoryId, until: Duration, limit: u32) -> Vec<PrimaryChange>;
         FailoverPause: failover_pause() -> Option<FailoverPause>;
         PrimaryChanges: primary_changes(since: Option<&'a HistoryPosition>, limit: u32) -> Option<HistoryPage>;
+    }
+    fn warm_up<'a>(&'a self, voter: &'a Voter) -> Answer<'a, ()> {
+        self.inner.warm_up(voter)
     }
     fn primary_cas<'a>(&'a self, proposal: &'a Proposal) -> Answer<'a, CasOutcome> {
         let answer = self.timed(StoreOp::PrimaryCas, self.inner.primary_cas(proposal));

@@ -570,6 +570,28 @@ async fn a_caller_waits_while_an_election_is_due_and_is_woken_by_it() {
 }
 
 #[actix::test]
+async fn only_votes_and_one_read_come_between_a_failure_and_its_election() {
+    let (world, one, known) = scene().await;
+    let failed = one.node(&node(known.storage.as_str())).unwrap();
+    world.store.hold(StoreOp::VotesWrite);
+    world.node(known.storage.as_str()).answers(DEAD);
+    wait::until("the vote is sent", LIMIT, || !failed.is_healthy() && world.store.held(StoreOp::VotesWrite) > 0).await;
+    let before = reads(&world);
+    let target = path("r");
+    let later = known.epoch.unwrap().next();
+
+    assert!(one.await_primary(&target, later, ms(20)).await.is_err());
+    assert_eq!(reads(&world), before);
+
+    world.store.release(StoreOp::VotesWrite);
+    one.await_primary(&target, later, LIMIT).await.unwrap();
+    assert_eq!(reads(&world), before + 1);
+    let is_penalised = || world.store.activity().contains_key(&StoreOp::PenaltyRaise);
+    assert!(!is_penalised());
+    wait::until("the penalty follows", LIMIT, is_penalised).await;
+}
+
+#[actix::test]
 async fn a_caller_waits_no_longer_than_its_timeout() {
     let (_world, one, known) = scene().await;
     let next = quorate::rules::epoch::Epoch::from_i64(known.epoch.unwrap().to_i64() + 1).unwrap();

@@ -22,7 +22,7 @@ fn claim(fixture: &Fixture, limit: u32, per_node: u32) -> ReplicationClaim {
 }
 
 /// A store that outwaits the locks of a test.
-async fn patient_store(url: &str) -> PostgresStore {
+pub(crate) async fn patient_store(url: &str) -> PostgresStore {
     let limit = Duration::from_secs(60);
     let options = PostgresOptions { lock_timeout: limit, statement_timeout: limit, ..PostgresOptions::default() };
     PostgresStore::open(url, options).await.unwrap()

@@ -1,4 +1,5 @@
-//! Connections that have ended without notice, and servers that accept no further ones.
+//! Connections that have ended without notice, and servers that accept no further ones. Reads of the history fill the pool,
+//! because lookups would share a statement.
 
 use super::*;
 use crate::server::Server;
@@ -33,11 +34,11 @@ async fn requests_share_the_open_connections_while_the_server_accepts_no_further
     let (target, admin) = (Target::Id(id), raw(&admin).await);
     let store = PostgresStore::connect(&fixture.url, PostgresOptions::default()).await.unwrap();
     store.incumbent(&target).await.unwrap();
-    let lookups = async || join_all((0..60).map(|_| store.election_facts(&target))).await;
+    let lookups = async || join_all((0..60).map(|_| store.primary_history(id, 1))).await;
 
     admin.batch_execute("ALTER ROLE crowded CONNECTION LIMIT 1").await.unwrap();
     for found in lookups().await {
-        found.expect("a connection is open").unwrap();
+        found.expect("a connection is open");
     }
 
     admin.batch_execute("ALTER ROLE crowded CONNECTION LIMIT -1").await.unwrap();
@@ -63,9 +64,8 @@ async fn the_first_requests_after_a_crash_of_the_server_succeed() {
     server.control("start");
     let fixture = Fixture::at(server.url(), &patient()).await;
     let (id, _) = fixture.create("r", Some("g1")).await;
-    let target = Target::Id(id);
     for round in 0..3 {
-        assert!(join_all((0..30).map(|_| fixture.store.election_facts(&target))).await.iter().all(Result::is_ok));
+        assert!(join_all((0..30).map(|_| fixture.store.primary_history(id, 1))).await.iter().all(Result::is_ok));
         server.control("stop -m immediate");
         server.control("start");
         for number in 0..9 {
@@ -129,7 +129,7 @@ async fn a_read_on_a_dead_connection_is_repeated_and_the_other_connections_are_n
     let (target, proxy) = (Target::Id(id), Unplugged::new(&fixture.url).await);
     let store = PostgresStore::connect_through(&proxy.url, &fixture.url, PostgresOptions::default()).await.unwrap();
     let busy =
-        async || assert!(join_all((0..60).map(|_| store.election_facts(&target))).await.iter().all(Result::is_ok));
+        async || assert!(join_all((0..60).map(|_| store.primary_history(id, 1))).await.iter().all(Result::is_ok));
     busy().await;
     let tried = proxy.cut();
     store.election_facts(&target).await.expect("the read is repeated");

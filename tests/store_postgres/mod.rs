@@ -11,6 +11,7 @@ mod drills;
 mod eras;
 mod feed;
 mod former_primary;
+mod groups;
 mod history;
 mod live_migrations;
 mod lock_order;

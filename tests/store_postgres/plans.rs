@@ -9,6 +9,8 @@ use quorate::store::placement::{MoveChange, MoveStep};
 
 /// A tenth of the default of `jit_above_cost`.
 const COST_MAX: f64 = 10_000.0;
+/// What `enable_seqscan = off` adds for a table that has no other plan, such as `settings`. Such functions turn `jit` off.
+const DISABLE_COST: f64 = 1e10;
 /// Tables that grow with repositories or with time.
 const LARGE: [&str; 10] = [
     "changes",
@@ -135,9 +137,15 @@ pub(crate) async fn exercise(fixture: &Fixture, round: &str) {
         store.election_facts(target).await.unwrap().unwrap();
         store.up_to_date(target).await.unwrap().unwrap();
     }
+    tokio::try_join!(store.incumbent(&path), store.incumbent(&path)).unwrap();
+    tokio::try_join!(store.election_facts(&path), store.election_facts(&path)).unwrap();
+    tokio::try_join!(store.replica_facts(&path), store.replica_facts(&path)).unwrap();
+    tokio::try_join!(store.up_to_date(&path), store.up_to_date(&path)).unwrap();
     let epoch = fixture.elect(repository, round, "g2").await;
     let fence = Fence { epoch, primary: storage("g2") };
     store.generation_increment(repository, Some(&fence), &set(&["g1", "g2"])).await.unwrap();
+    let write = AppliedWrite::new(repository, fence.clone(), set(&["g1", "g2"]), Copies::AtLeast(2));
+    store.writes_acknowledge(&[write]).await.unwrap();
     repair(fixture, round).await;
     move_away(fixture, round).await;
     store.generation_set(repository, Some(&fence), &storage("g3"), Generation(1)).await.unwrap();
@@ -232,10 +240,15 @@ async fn frequent_statements_use_indexes_without_table_statistics() {
     // The same holds for a page of moves.
     let is_moves = |plan: &Planned| plan.text.contains("FROM moves w WHERE stage = 'waiting'");
     assert!(plans.iter().any(is_moves), "the plans include pages of moves");
+    // The planner expects 100 repositories in a group.
+    let is_group = |plan: &Planned| {
+        ["SELECT wanted.place", "jsonb_array_elements(listed)"].iter().any(|part| plan.text.contains(part))
+    };
+    let cost_max = |plan: &Planned| if is_group(plan) { 100.0 * COST_MAX } else { COST_MAX };
     let bad: BTreeSet<String> = plans
         .iter()
         .filter(|plan| {
-            plan.cost > COST_MAX && !is_page(plan) && !is_moves(plan)
+            plan.cost % DISABLE_COST > cost_max(plan) && !is_page(plan) && !is_moves(plan)
                 || LARGE.iter().any(|table| plan.scanned.contains(*table))
         })
         .map(|plan| format!("{:.0}, reads all of {:?}: {}", plan.cost, plan.scanned, plan.text))

@@ -6,7 +6,8 @@ COMMENT ON FUNCTION quorate_scoped IS
 -- Inside a write of a supervisor the notification is collected instead, and the supervisor sends it after the commit: NOTIFY takes a
 -- lock of the whole server, which a transaction holds until its commit is on disk. Listeners also read the lines of the feed at each
 -- of their checks, so nothing is lost if the supervisor dies in between.
-CREATE OR REPLACE FUNCTION quorate_announce_keys(what text, keys text[]) RETURNS void LANGUAGE plpgsql VOLATILE AS $$
+CREATE OR REPLACE FUNCTION quorate_announce_keys(what text, keys text[]) RETURNS void LANGUAGE plpgsql VOLATILE
+SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     collected text := nullif(current_setting('quorate.notifications', true), '');
     added text;
@@ -14,10 +15,12 @@ BEGIN
     IF collected IS NULL THEN
         INSERT INTO changes (kind, key, notified_after_commit) SELECT what, unnest(keys), false;
         PERFORM pg_notify(quorate_scoped(what), unnest(keys));
-    ELSIF keys <> '{}' THEN
+    ELSE
         WITH lines AS (INSERT INTO changes (kind, key, notified_after_commit) SELECT what, unnest(keys), true RETURNING id, key)
         SELECT string_agg(json_build_array(what, (CASE WHEN what = 'votes' THEN '{}' ELSE key::jsonb END
                                                   || jsonb_build_object('change', id))::text)::text, ',') INTO added FROM lines;
+    END IF;
+    IF added IS NOT NULL THEN
         -- Appended as text: parsing the list for each entry would take quadratic time.
         collected := set_config('quorate.notifications', CASE WHEN collected = '[]' THEN '[' ELSE left(collected, -1) || ',' END
             || added || ']', true);

@@ -25,46 +25,90 @@ END $$;
 COMMENT ON FUNCTION quorate_may_elect IS
     'Whether a primary may be changed for this reason: during a pause only planned changes and first elections may be made.';
 
+CREATE OR REPLACE FUNCTION quorate_try_lock(ids bigint[]) RETURNS boolean LANGUAGE plpgsql VOLATILE SET lock_timeout = '50ms' AS $$ BEGIN
+    PERFORM FROM repositories WHERE repository_id = ANY (ids) ORDER BY repository_id FOR NO KEY UPDATE;
+    RETURN true;
+EXCEPTION WHEN lock_not_available THEN
+    RETURN false;
+END $$;
+COMMENT ON FUNCTION quorate_try_lock IS 'Locks all of these repositories, or none if another transaction holds one for 50 ms.';
+
+-- Each proposal is an object with the parameters of `quorate_primary_cas`. A call without proposals plans all statements for the session.
+CREATE OR REPLACE FUNCTION quorate_primaries_cas(proposals jsonb) RETURNS json LANGUAGE plpgsql VOLATILE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    ids bigint[] := ARRAY(SELECT (p ->> 'repository')::bigint FROM jsonb_array_elements(proposals) AS p);
+    refusal text := 'era_changed';
+    storages text[];
+    epochs bigint[];
+    told text[];
+BEGIN
+    IF NOT quorate_try_lock(ids) THEN
+        RETURN json_build_object('results', '[]'::json);
+    END IF;
+    IF quorate_era_holds() THEN
+        refusal := 'lost';
+        PERFORM quorate_raise_pending(ids);
+        WITH valid AS (
+            SELECT DISTINCT ON (repository) p.*, held.virtual_storage, held.relative_path, held."primary"
+            FROM jsonb_to_recordset(proposals) AS p (
+                proposed text, repository bigint, seen_epoch bigint, seen_era bigint, seen_facts bigint, seen_at bigint,
+                elected text, proposer text, own bigint, reason text, votes_and_candidates text),
+            LATERAL (SELECT * FROM repositories WHERE repository_id = repository OFFSET 0) AS held
+            WHERE held.facts_version = seen_facts AND held.primary_epoch IS NOT DISTINCT FROM seen_epoch
+              AND NOT EXISTS (SELECT FROM primary_changes WHERE decision = proposed AND repository_id = repository OFFSET 0)
+              AND quorate_may_commit(seen_era, seen_at, proposer, own) AND quorate_may_elect(reason)
+        ), won AS (
+            SELECT *, (seen_era << 37) | nextval('primary_epochs') AS given FROM valid
+        ), decided AS (
+            INSERT INTO decisions (id, supervisor, incarnation, kind, why, evidence)
+            SELECT proposed, proposer, own, CASE WHEN elected IS NULL THEN 'demote' ELSE 'elect' END, reason, votes_and_candidates
+            FROM won ON CONFLICT (id) DO NOTHING
+        ), history AS (
+            INSERT INTO primary_changes (epoch, repository_id, previous, current, decision)
+            SELECT given, repository, "primary", elected, proposed FROM won
+        )
+        SELECT array_agg(repository), array_agg(elected), array_agg(given),
+               array_agg(quorate_elected(quorate_key(virtual_storage, relative_path, repository)))
+        INTO ids, storages, epochs, told FROM won;
+        PERFORM set_config('quorate.quiet', 'on', true);
+        UPDATE repositories
+        SET "primary" = storages[array_position(ids, repository_id)], primary_epoch = epochs[array_position(ids, repository_id)]
+        WHERE repository_id = ANY (ids);
+        PERFORM set_config('quorate.quiet', 'off', true);
+    END IF;
+    -- Read from the history, so that a retry after a lost response finds its own decision.
+    RETURN json_build_object('tell', coalesce(told, '{}'), 'results', ARRAY(
+        SELECT coalesce((SELECT json_build_object('outcome', 'won', 'epoch', epoch) FROM primary_changes
+                         WHERE decision = p ->> 'proposed' AND repository_id = (p ->> 'repository')::bigint LIMIT 1),
+                        json_build_object('outcome', refusal))
+        FROM jsonb_array_elements(proposals) WITH ORDINALITY AS listed (p, position) ORDER BY position));
+END $$;
+COMMENT ON FUNCTION quorate_primaries_cas IS
+    'Elects or demotes the primary of each repository whose facts are unchanged. Returns no results if a repository stays locked.';
+
 CREATE OR REPLACE FUNCTION quorate_primary_cas(
     proposed text, repository bigint, seen_epoch bigint, seen_era bigint, seen_facts bigint, seen_at bigint,
     elected text, proposer text, own bigint, reason text, votes_and_candidates text
 ) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
 DECLARE
-    held repositories%ROWTYPE;
-    given bigint;
+    done jsonb;
 BEGIN
-    SELECT * INTO held FROM repositories WHERE repository_id = repository FOR NO KEY UPDATE;
-    -- A retry after a lost answer finds its own decision.
-    SELECT epoch INTO given FROM primary_changes WHERE decision = proposed AND repository_id = repository;
-    IF given IS NOT NULL THEN
-        RETURN json_build_object('outcome', 'won', 'epoch', given);
-    END IF;
-    IF held.repository_id IS NULL THEN
-        RETURN json_build_object('outcome', 'lost');
-    END IF;
-    IF NOT quorate_era_holds() THEN
-        RETURN json_build_object('outcome', 'era_changed');
-    END IF;
-    IF held.facts_version <> seen_facts
-       OR held.primary_epoch IS DISTINCT FROM seen_epoch
-       OR quorate_raise_pending(ARRAY[repository])
-       OR NOT (quorate_may_commit(seen_era, seen_at, proposer, own) AND quorate_may_elect(reason))
-    THEN
-        RETURN json_build_object('outcome', 'lost');
-    END IF;
-    given := quorate_next_epoch();
-    INSERT INTO decisions (id, supervisor, incarnation, kind, why, evidence)
-    VALUES (proposed, proposer, own, CASE WHEN elected IS NULL THEN 'demote' ELSE 'elect' END, reason, votes_and_candidates)
-    ON CONFLICT (id) DO NOTHING;
-    INSERT INTO primary_changes (epoch, repository_id, previous, current, decision)
-    VALUES (given, repository, held."primary", elected, proposed);
-    PERFORM set_config('quorate.quiet', 'on', true);
-    UPDATE repositories SET "primary" = elected, primary_epoch = given WHERE repository_id = repository;
-    PERFORM set_config('quorate.quiet', 'off', true);
-    RETURN json_build_object('outcome', 'won', 'epoch', given, 'tell', json_build_array(
-        quorate_elected(quorate_key(held.virtual_storage, held.relative_path, repository))));
+    PERFORM FROM repositories WHERE repository_id = repository FOR NO KEY UPDATE;
+    done := quorate_primaries_cas(jsonb_build_array(jsonb_build_object(
+        'proposed', proposed, 'repository', repository, 'seen_epoch', seen_epoch, 'seen_era', seen_era, 'seen_facts', seen_facts,
+        'seen_at', seen_at, 'elected', elected, 'proposer', proposer, 'own', own, 'reason', reason,
+        'votes_and_candidates', votes_and_candidates)));
+    RETURN coalesce(done -> 'results' -> 0, '{"outcome": "lost"}') || (done - 'results');
 END $$;
-COMMENT ON FUNCTION quorate_primary_cas IS 'Elects or demotes the primary of a repository if the facts are unchanged.';
+COMMENT ON FUNCTION quorate_primary_cas IS '`quorate_primaries_cas` for one repository, whose lock it waits for.';
+
+CREATE OR REPLACE FUNCTION quorate_warm_up() RETURNS json LANGUAGE plpgsql VOLATILE AS $$ BEGIN
+    PERFORM quorate_may_commit(0, 0, '', 0), quorate_may_elect(''), quorate_is_within(now(), 0), quorate_key('', '', 0),
+        quorate_announce_keys('votes', '{}');
+    RETURN '{}';
+END $$;
+COMMENT ON FUNCTION quorate_warm_up IS 'Changes nothing. Compiles functions that a failover needs, and a write without rows does not reach.';
 
 -- One supervisor at a time does this in a virtual storage. It waits neither for another supervisor nor for locked repositories.
 CREATE OR REPLACE FUNCTION quorate_settle_cas(

@@ -99,10 +99,12 @@ CREATE OR REPLACE FUNCTION quorate_generation_increment(
 $$;
 COMMENT ON FUNCTION quorate_generation_increment IS 'Acknowledges a write, however many replicas applied it.';
 
--- Each write is an array of the parameters of `quorate_write_record`. Most writes were applied by all replicas, which are all up to
--- date and so always a write quorum: those count together, the others one after the other. If another transaction holds a repository for
--- 50 ms, the writes of the others do not wait for it: its own are to be repeated alone.
-CREATE OR REPLACE FUNCTION quorate_writes_acknowledge(writes json) RETURNS json LANGUAGE plpgsql VOLATILE AS $$
+-- Each write is an array of the parameters of `quorate_write_record`. More than half of a repository's replicas are always a write quorum.
+-- So writes count together if all replicas are up to date and have applied them, or if a repository has one write and most have, as after
+-- a failover. The others count one after the other. If another transaction holds a repository for 50 ms, the writes of the others do not
+-- wait for it: its own are to be repeated alone. A call without writes plans the statements for the session.
+CREATE OR REPLACE FUNCTION quorate_writes_acknowledge(writes json) RETURNS json LANGUAGE plpgsql VOLATILE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     entry record;
     listed jsonb := writes;
@@ -114,6 +116,12 @@ DECLARE
     usual bigint[] := '{}';
     before bigint[];
     counts bigint[];
+    -- For each of them: the storages that applied the writes, and the highest generation of another replica.
+    applied jsonb[];
+    behind bigint[];
+    -- Those that lose an up-to-date replica, and their keys in the change feed.
+    shrunk bigint[] := '{}';
+    keys text[];
 BEGIN
     FOR attempt IN 1..25 LOOP
         locked := '{}';
@@ -127,38 +135,50 @@ BEGIN
         EXIT WHEN locked = '{}';
         PERFORM pg_sleep(0.002);
     END LOOP;
-    IF cardinality(ids) = 1 THEN
+    IF cardinality(ids) <= 1 THEN
         PERFORM FROM repositories WHERE repository_id = ANY (ids) FOR NO KEY UPDATE;
     END IF;
     IF quorate_era_holds() THEN
-        SELECT coalesce(array_agg(id), '{}'), array_agg(generation), array_agg(count) INTO usual, before, counts
+        SELECT coalesce(array_agg(id), '{}'), array_agg(generation), array_agg(count), array_agg(storages), array_agg(outdated),
+               coalesce(array_agg(id) FILTER (WHERE outdated = generation), '{}'),
+               array_agg(quorate_key(virtual_storage, relative_path, id)) FILTER (WHERE outdated = generation)
+        INTO usual, before, counts, applied, behind, shrunk, keys
         FROM (
-            SELECT held.repository_id AS id, held.generation, count(*) AS count
-            FROM repositories held
-            JOIN jsonb_array_elements(listed) AS write ON held.repository_id = (write ->> 0)::bigint,
+            SELECT held.repository_id AS id, held.generation, held.virtual_storage, held.relative_path, count(*) AS count,
+                   (array_agg(write -> 3))[1] AS storages, max(replicas.outdated) AS outdated
+            FROM jsonb_array_elements(listed) AS write,
+            LATERAL (SELECT * FROM repositories WHERE repository_id = (write ->> 0)::bigint OFFSET 0) AS held,
             LATERAL (
-                SELECT count(*) AS copies, bool_and(s.generation = held.generation AND write -> 3 ? s.storage) AS are_current,
-                       bool_or(s.storage = held."primary") AS has_primary
-                FROM storage_repositories s WHERE s.repository_id = held.repository_id
+                SELECT count(*) AS total, count(*) FILTER (WHERE has_write) AS copies,
+                       max(s.generation) FILTER (WHERE NOT has_write) AS outdated, max(s.generation) AS highest,
+                       bool_or(has_write AND s.storage = held."primary") AS has_primary
+                FROM storage_repositories s,
+                     LATERAL (SELECT s.generation = held.generation AND write -> 3 ? s.storage AS has_write) AS replica
+                WHERE s.repository_id = held.repository_id
             ) AS replicas
-            WHERE held.repository_id = ANY (ids) AND held.repository_id <> ALL (locked)
-            GROUP BY held.repository_id
-            HAVING bool_and(
+            WHERE held.repository_id <> ALL (locked)
+            GROUP BY 1, 2, 3, 4
+            HAVING (count(*) = 1 OR max(replicas.outdated) IS NULL) AND bool_and(
                 coalesce(held.primary_epoch = (write ->> 1)::bigint AND held."primary" = write ->> 2
-                         AND replicas.are_current AND replicas.has_primary, false)
+                         AND replicas.highest = held.generation AND replicas.has_primary, false)
+                AND replicas.copies > replicas.total / 2
                 AND replicas.copies >= CASE WHEN write ->> 5 IS NULL THEN coalesce((write ->> 4)::bigint, 1) ELSE (
                     SELECT coalesce(nullif(count(*), 0), (write ->> 5)::bigint) / 2 + 1
                     FROM repository_assignments a WHERE a.repository_id = held.repository_id
                 ) END)
         ) AS found;
     END IF;
-    IF usual <> '{}' THEN
+    IF usual <> '{}' OR ids = '{}' THEN
         PERFORM set_config('quorate.quiet', 'on', true);
         UPDATE storage_repositories SET generation = generation + counts[array_position(usual, repository_id)]
-        WHERE repository_id = ANY (usual);
+        WHERE repository_id = ANY (usual) AND generation = before[array_position(usual, repository_id)]
+          AND applied[array_position(usual, repository_id)] ? storage;
         UPDATE repositories SET generation = generation + counts[array_position(usual, repository_id)]
         WHERE repository_id = ANY (usual);
         PERFORM set_config('quorate.quiet', 'off', true);
+    END IF;
+    IF shrunk <> '{}' OR ids = '{}' THEN
+        PERFORM quorate_announce_keys('replicas', keys), quorate_announce_unfit(shrunk), quorate_repositories_changed(shrunk);
     END IF;
     IF cardinality(usual) + cardinality(locked) < cardinality(ids) THEN
         FOR entry IN
@@ -174,8 +194,8 @@ BEGIN
     RETURN json_build_object('results', (
         SELECT coalesce(json_agg(
             coalesce(answers[position], json_build_object(
-                'outcome', 'done', 'generation', before[array_position(usual, id)] + number, 'outdated', NULL,
-                'locked', id = ANY (locked)))
+                'outcome', 'done', 'generation', before[array_position(usual, id)] + number,
+                'outdated', behind[array_position(usual, id)], 'locked', id = ANY (locked)))
             ORDER BY position), '[]')
         FROM (
             SELECT position, id, row_number() OVER (PARTITION BY id ORDER BY position) AS number

@@ -31,7 +31,7 @@ use std::{
 use tokio::sync::{Notify, futures::Notified, watch};
 
 /// Notifiers for callers that wait for a change. Repositories that share one cause spurious wake-ups.
-const NOTIFIERS: usize = 64;
+const NOTIFIERS: usize = 1_024;
 
 /// The cache of primaries of one supervisor.
 pub type PrimaryCache = Cache<Primaries>;
@@ -158,6 +158,11 @@ impl Cache<Primaries> {
 }
 
 impl Leading<Primaries> {
+    /// Whether the cached primary is unhealthy, so that an election is probably due.
+    pub(crate) fn expects_election(&self, target: &Target) -> bool {
+        self.cache.entries.get(target).is_some_and(|cached| self.cache.kind.view.load().is_unhealthy(&cached))
+    }
+
     /// Whether a recorded primary may stay without an election: the cache is kept fresh, and by the consensus the node is
     /// monitored and not unhealthy.
     pub(crate) fn may_stay(&self, primary: &Primary) -> bool {

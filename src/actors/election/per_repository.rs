@@ -229,7 +229,7 @@ impl ElectorConfig {
         {
             return Err(Error::VirtualStorageNotFound(virtual_storage.clone()));
         }
-        if let Some(leading) = leading {
+        if let Some(leading) = leading.filter(|leading| !leading.expects_election(target)) {
             // Usually the recorded primary can stay whatever happens to other nodes. To read it alone costs half as much.
             let read = self.store.incumbent(target).await?.filter(Incumbent::is_fit).map(|read| read.primary);
             if let Some(primary) = read.filter(|primary| leading.may_stay(primary)) {

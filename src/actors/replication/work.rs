@@ -247,7 +247,7 @@ impl Replication {
         // A copy may succeed now, or be all that a write quorum lacks. At the start nothing has changed.
         for node in nodes.symmetric_difference(&self.nodes).filter(|_| !self.nodes.is_empty()) {
             self.resumed.insert(node.virtual_storage.clone());
-            self.schedule.claims_possible(now);
+            self.schedule.nodes_changed(now);
         }
         self.nodes = nodes;
         self.cancel_transfers(now);

@@ -136,6 +136,10 @@ impl Sidecars {
         self.all().get(of).is_some_and(|sidecars| !sidecars.is_empty())
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.all().values().all(|sidecars| sidecars.is_empty())
+    }
+
     pub(crate) fn reports(&self) -> BTreeMap<NodeId, Result<Report, String>> {
         self.all().values().flatten().map(|(node, sidecar)| (node.clone(), sidecar.report.clone())).collect()
     }

@@ -174,6 +174,7 @@ async fn only_sidecars_get_a_control_stream_and_only_while_the_supervisor_runs()
     let (config, _) = config(&Recorder::default()).await;
     let guardian = Guardian::new(Vec::new()).start();
     let watcher = SidecarWatcher {
+        store: Arc::new(crate::store::memory::MemoryStore::default()),
         shared: config.shared.clone(),
         sidecars: config.sidecars.clone(),
         nodes: config.nodes.clone(),

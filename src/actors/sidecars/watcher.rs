@@ -1,4 +1,5 @@
 //! Has the guardian keep a control stream for each node that is a sidecar, and tells the sidecars which of them has gone silent.
+//! Writes to sidecars bypass the database, so it also warms up the store's connections for a failover.
 
 use super::table::Sidecars;
 use crate::{
@@ -14,14 +15,18 @@ use crate::{
         health::{Evidence, Verdict},
         ids::NodeId,
     },
+    store::ElectionStore,
 };
 use actix::prelude::*;
-use std::{collections::BTreeSet, sync::Arc};
-use tokio::sync::watch;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::{sync::watch, time::sleep};
+
+const WARM_UP_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 pub(crate) struct SidecarWatcher<C> {
     pub(crate) shared: Arc<SharedState>,
+    pub(crate) store: Arc<dyn ElectionStore>,
     pub(crate) sidecars: Arc<Sidecars>,
     pub(crate) nodes: watch::Receiver<NodeList<C>>,
     pub(crate) guardian: Recipient<Change>,
@@ -39,6 +44,20 @@ impl<C: Clone + 'static> Actor for SidecarWatcher<C> {
         follow(ctx, epoch_logs.new_sidecars.subscribe(), |_| Some(NodesChanged));
         follow(ctx, ended.subscribe(), |_| Some(NodesChanged));
         follow(ctx, consensus.subscribe(), |consensus| consensus.clone().map(ConsensusChanged));
+        ctx.spawn(fut::wrap_future(self.clone().warm_up()));
+    }
+}
+
+impl<C> SidecarWatcher<C> {
+    async fn warm_up(self) {
+        loop {
+            sleep(WARM_UP_INTERVAL).await;
+            let voter = self.shared.voter.borrow().clone();
+            if let Some(voter) = voter.filter(|_| !self.sidecars.is_empty()) {
+                // Heartbeats report a database that fails.
+                _ = self.store.warm_up(&voter).await;
+            }
+        }
     }
 }
 

@@ -34,6 +34,10 @@ use super::{
 };
 use std::collections::BTreeMap;
 
+/// Delay of the bookkeeping after a node's failure, which would compete with the votes and the first elections.
+#[cfg(feature = "runtime")]
+pub(crate) const BOOKKEEPING_DELAY: std::time::Duration = std::time::Duration::from_millis(50);
+
 /// The facts about some repositories with the same primary, read by one statement as one snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailoverFacts {

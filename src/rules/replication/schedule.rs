@@ -181,6 +181,13 @@ impl ReplicationSchedule {
         self.count_soon(now);
     }
 
+    /// Schedules a claim after a node has come or gone.
+    #[cfg(feature = "runtime")]
+    pub(crate) fn nodes_changed(&mut self, now: Timestamp) {
+        self.claim_by(now.after(crate::rules::failover::BOOKKEEPING_DELAY));
+        self.count_soon(now);
+    }
+
     /// Schedules a claim after a transfer, while so many others are `running`.
     #[cfg(feature = "runtime")]
     pub(crate) fn transfer_ended(&mut self, now: Timestamp, running: usize) {

@@ -18,6 +18,16 @@ use std::time::Duration;
 pub trait ElectionStore: Send + Sync {
     /// Returns the facts of one repository in one snapshot; `None` if the repository does not exist. Takes no locks.
     fn election_facts<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<ElectionSnapshot>>;
+    /// The same, but votes, supervisors and members may be left out, so it must decide no election.
+    #[doc(hidden)]
+    fn replica_facts<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<ElectionSnapshot>> {
+        self.election_facts(target)
+    }
+    /// Prepares new connections for a failover, a few with each call. Changes no vote and no repository.
+    #[doc(hidden)]
+    fn warm_up<'a>(&'a self, _voter: &'a Voter) -> Answer<'a, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Returns only what the facts say about the recorded primary, if that is cheaper to read. Takes no locks. `None`:
     /// no such repository, primary or replica, or the store has no such read (default); read the full facts then.
     fn incumbent<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<Incumbent>> {

@@ -1,6 +1,6 @@
 //! Group commit of copies that have ended. One group is sent at a time, and copies that end meanwhile form the next.
 
-use super::{PostgresStore, json, notifications::write_call};
+use super::{PostgresStore, groups::Groups, json, notifications::write_call};
 use crate::{
     rules::{
         epoch::Generation,
@@ -9,21 +9,14 @@ use crate::{
     store::{ClaimedReplication, StoreError, StoreOp, statement::Statement},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, mem::take, time::Duration};
-use tokio::{
-    sync::{Mutex, oneshot},
-    task::yield_now,
-    time::timeout,
-};
+use std::collections::BTreeSet;
 
-/// After this time a group is sent out of turn, because the connection of the running one may hang.
-const WAIT_MAX: Duration = Duration::from_millis(100);
 /// Maximum number of copies in a group. With more, the change feed would name their whole virtual storage.
 const GROUP_MAX: usize = 64;
 
 /// A copy that has ended, as `quorate_replications_copied` reads it.
 #[derive(Serialize)]
-struct Copied {
+pub(super) struct Copied {
     claim: i64,
     supervisor: SupervisorName,
     incarnation: i64,
@@ -38,26 +31,7 @@ struct Recorded {
     positions: BTreeSet<usize>,
 }
 
-/// A copy, and where to say whether its group has recorded it.
-type Waiting = (Copied, oneshot::Sender<Result<bool, StoreError>>);
-
-#[derive(Default)]
-pub(super) struct CopyGroups {
-    turn: Mutex<()>,
-    /// The next group.
-    group: Mutex<Vec<Waiting>>,
-}
-
-impl CopyGroups {
-    /// Adds a copy to the next group, unless that is full.
-    async fn join(&self, waiting: Waiting) {
-        let mut group = self.group.lock().await;
-        group.retain(|(_, respond)| !respond.is_closed());
-        if group.len() < GROUP_MAX {
-            group.push(waiting);
-        }
-    }
-}
+pub(super) type CopyGroups = Groups<Copied, bool, GROUP_MAX, 1>;
 
 impl PostgresStore {
     /// Records a copy together with others. `false`: it needs `quorate_replication_end`, which knows every case and waits for locks.
@@ -71,34 +45,13 @@ impl PostgresStore {
             primary: fence.primary.clone(),
             generation: copy.generation,
         };
-        let (respond, mut response) = oneshot::channel();
-        self.copies.join((copied, respond)).await;
-        // Transfers that have ended at the same time join, too.
-        yield_now().await;
-        let recorded = tokio::select! {
-            biased;
-            recorded = &mut response => recorded,
-            turn = timeout(WAIT_MAX, self.copies.turn.lock()) => {
-                self.record_group().await;
-                drop(turn);
-                response.await
-            }
-        };
-        // The group was full, or the caller that sent it was cancelled.
-        recorded.unwrap_or(Ok(false))
+        Ok(self.groups.copies.run(copied, |copies| self.record_group(copies)).await?.unwrap_or(false))
     }
 
-    async fn record_group(&self) {
-        let (op, group) = (StoreOp::ReplicationEnd, take(&mut *self.copies.group.lock().await));
-        if group.is_empty() {
-            return;
-        }
-        let (copies, callers): (Vec<_>, Vec<_>) = group.into_iter().unzip();
+    async fn record_group(&self, copies: Vec<Copied>) -> Result<Vec<bool>, StoreError> {
+        let op = StoreOp::ReplicationEnd;
         let call = Statement::new(write_call!("quorate_replications_copied($1::json)"));
-        let recorded = async { self.written::<Recorded>(op, call.text(json(op, &copies)?)).await }.await;
-        for (position, respond) in (1..).zip(callers) {
-            // Fails if the caller was cancelled.
-            _ = respond.send(recorded.as_ref().map(|all| all.positions.contains(&position)).map_err(StoreError::same));
-        }
+        let recorded: Recorded = self.written(op, call.text(json(op, &copies)?)).await?;
+        Ok((1..=copies.len()).map(|position| recorded.positions.contains(&position)).collect())
     }
 }

@@ -60,7 +60,9 @@ SELECT json_build_object(
     };
 }
 /// For a usual table of supervisors, and for a crowded one.
-const HEALTH_FACTS: [&str; 2] = [health_facts!("supervisors"), health_facts!("quorate_supervisors()")];
+pub(super) const HEALTH_FACTS: [&str; 2] = [health_facts!("supervisors"), health_facts!("quorate_supervisors()")];
+
+pub(super) const VOTE: &str = write_call!("quorate_votes_write($1, $2, $3, $4::json)");
 
 /// Whether a write applied.
 #[derive(Deserialize)]
@@ -206,10 +208,7 @@ impl HealthStore for PostgresStore {
             let op = StoreOp::VotesWrite;
             let votes: Vec<VoteParameter<'_>> =
                 batch.votes.iter().map(|(node, opinion)| VoteParameter { node, opinion: *opinion }).collect();
-            let call = Statement::new(write_call!("quorate_votes_write($1, $2, $3, $4::json)"))
-                .voter(voter)
-                .bigint(batch.number)
-                .text(json(op, &votes)?);
+            let call = Statement::new(VOTE).voter(voter).bigint(batch.number).text(json(op, &votes)?);
             self.written(op, call).await
         })
     }

@@ -19,17 +19,20 @@ mod epoch;
 mod errors;
 mod executor;
 mod failover;
+mod groups;
 mod health;
 mod inspection;
 mod migrations;
 mod notifications;
 mod operations;
 mod placement;
+mod reads;
 mod repeat;
 mod replication;
 mod repositories;
 mod rights;
 mod schema;
+mod warm_up;
 
 use super::{COUNT_LIMIT, StoreError, StoreErrorKind, StoreOp, rows, statement::Document, statement::Statement};
 use connection::address::{Address, Schema};
@@ -37,7 +40,9 @@ use connection::pool::Pool;
 use connection::{Connection, Response, request::Request};
 use copy_groups::CopyGroups;
 use deadpool::unmanaged::Object;
+use election::commit::ElectionGroups;
 use executor::Loads;
+use reads::ReadGroups;
 use rights::Refused;
 use std::{
     fmt,
@@ -61,6 +66,18 @@ const RESERVED: usize = 3;
 struct Ceded {
     to_votes: OnceCell<()>,
     to_listener: OnceCell<()>,
+}
+
+/// The operations whose concurrent callers share statements.
+#[derive(Default)]
+struct AllGroups {
+    copies: CopyGroups,
+    elections: ElectionGroups,
+    facts: ReadGroups,
+    facts_with_members: ReadGroups,
+    facts_without_votes: ReadGroups,
+    incumbents: ReadGroups,
+    up_to_date: ReadGroups,
 }
 
 fn reserved(pool_size: usize) -> usize {
@@ -149,7 +166,7 @@ pub struct PostgresStore {
     reserved: Pool,
     options: Arc<PostgresOptions>,
     ceded: Arc<Ceded>,
-    copies: Arc<CopyGroups>,
+    groups: Arc<AllGroups>,
     /// An address that provides a session of its own, as the listener needs.
     session: Address,
     /// Whether the last read found policy `half`, which needs a longer statement. A wrong guess costs one more read.
@@ -217,9 +234,9 @@ impl PostgresStore {
         let options = Arc::new(options);
         let pool = |size| Pool::new(address.clone(), Arc::clone(&options), size);
         let (pool, reserved) = (pool(options.pool_size.max(1)), pool(reserved(options.pool_size)));
-        let (ceded, copies, counts_members, crowded) = Default::default();
+        let (ceded, groups, counts_members, crowded) = Default::default();
         let echo = format!("quorate_echo_{}", uuid::Uuid::new_v4().simple()).into();
-        Ok(PostgresStore { pool, reserved, options, ceded, copies, session, counts_members, crowded, echo })
+        Ok(PostgresStore { pool, reserved, options, ceded, groups, session, counts_members, crowded, echo })
     }
 
     /// Checks an address and reads the files with certificates that it names, without a connection.

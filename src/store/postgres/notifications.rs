@@ -27,7 +27,7 @@ macro_rules! write_call {
 }
 pub(super) use write_call;
 
-const NOTIFY: &str = "SELECT pg_notify(quorate_scoped(told ->> 0), told ->> 1)::text AS document
+pub(super) const NOTIFY: &str = "SELECT pg_notify(quorate_scoped(told ->> 0), told ->> 1)::text AS document
 FROM json_array_elements($1::json) told";
 /// Time limit for sending one notification. After that the connection is needed for other work, such as heartbeats.
 const LIMIT: Duration = Duration::from_millis(250);
@@ -105,7 +105,7 @@ impl PostgresStore {
                 while let Some(notifications) = notifier.next(&mut sender) {
                     let Ok(notifications) = json(op, &notifications) else { continue };
                     let Ok(notify) = Request::new(op, &Statement::new(NOTIFY).text(notifications)) else { continue };
-                    let _ = tokio::time::timeout(LIMIT, connection.send_unprepared(op, &notify, &options)).await;
+                    let _ = tokio::time::timeout(LIMIT, connection.send_at_once(op, &notify, &options)).await;
                 }
             });
             if poll_immediate(&mut sending).await.is_none() {

@@ -56,6 +56,8 @@ SELECT json_build_object(
             ORDER BY repository_id), '[]') FROM page)
 )::text AS document";
 
+pub(super) const ACKNOWLEDGE: &str = write_call!("quorate_writes_acknowledge($1::json)");
+
 impl RepositoryStore for PostgresStore {
     fn repositories_page<'a>(
         &'a self,
@@ -155,7 +157,7 @@ impl RepositoryStore for PostgresStore {
                 serde_json::json!([repository, epoch.to_i64(), primary, applied, copies, configured, nodes])
             };
             let documents: Vec<_> = writes.iter().map(document).collect();
-            let call = Statement::new(write_call!("quorate_writes_acknowledge($1::json)")).text(json(op, &documents)?);
+            let call = Statement::new(ACKNOWLEDGE).text(json(op, &documents)?);
             outcomes(op, &self.write(op, call).await?, Done::written).map(Some)
         })
     }

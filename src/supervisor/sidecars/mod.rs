@@ -114,6 +114,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             ChildSpec::new(name, move || ControlStream::new(Arc::clone(&config), node.clone()), |_| {})
         };
         let watcher = SidecarWatcher {
+            store: inner.store.clone(),
             shared: Arc::clone(&inner.shared),
             sidecars: Arc::clone(&inner.sidecars),
             nodes: inner.nodes.subscribe(),

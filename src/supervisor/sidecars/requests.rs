@@ -4,7 +4,7 @@ use crate::{
     error::Error,
     rules::{
         cache::Freshness,
-        election::{ElectionFacts, FailedWrites, Primary, Target, WriteFailure},
+        election::{FailedWrites, Primary, Target, WriteFailure},
         epoch::Generation,
         ids::{NodeId, Storage},
         sidecar::{Claim, HandOver, Order, PROGRAM_FAILED, Reply, Request, RequestKind, Route, hand_over},
@@ -24,8 +24,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub(super) async fn carry_out(&self, node: &NodeId, path: &str, request: Request) -> Result<Option<Order>, Error> {
         let Request { claim, id, kind } = request;
         self.ensure_database_current()?;
-        let target = Target::Id(claim.repository);
-        let read = self.repository(&target).await?;
+        let mut read = self.replica_facts(claim.repository).await?;
+        if claim.is_forgotten(&read.facts) || matches!(kind, RequestKind::HandOver(_)) {
+            // An election needs the votes.
+            read = self.repository(&Target::Id(claim.repository)).await?;
+        }
         let facts = &read.facts;
         if (&facts.virtual_storage, facts.relative_path.as_str()) != (&node.virtual_storage, path) {
             return Err(Error::RepositoryNotFound);
@@ -122,7 +125,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let generation = done?.generation;
         self.read_elsewhere(&write);
         // A replica that has reached this generation since has joined the primary after it asked, and stays a member anyway.
-        let facts: ElectionFacts = self.repository(&Target::Id(stored.repository)).await?.facts;
+        let facts = self.replica_facts(stored.repository).await?.facts;
         let having = facts.replicas.iter().filter(|replica| replica.generation >= generation);
         let in_sync: BTreeSet<Storage> = having.map(|replica| replica.storage.clone()).collect();
         if !in_sync.contains(&write.primary.storage) {

@@ -22,6 +22,7 @@ use crate::{
     },
     rules::{
         election::penalty::Penalties,
+        failover::BOOKKEEPING_DELAY,
         health::{
             consensus::{Consensus, Opinion},
             voter::{Effect, HeartbeatReply, Input, RegisterReply, SettingsInForce, VoterStateMachine, WrittenBatch},
@@ -37,7 +38,7 @@ use reasons::VoteReasons;
 use std::{collections::BTreeSet, future::Future, sync::Arc};
 use tokio::{
     sync::oneshot,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// Mailbox capacity beside one report per node, which may all arrive at once.
@@ -176,6 +177,7 @@ impl HealthManager {
                     let patience = self.config.store_timeout;
                     // The other supervisors try the same. If all fail, the node gets no penalty.
                     let raising = async move {
+                        sleep(BOOKKEEPING_DELAY).await;
                         let raised = timeout(patience, store.penalty_raise(&node, seen, lasting)).await;
                         if matches!(raised, Ok(Ok(true))) {
                             telemetry::penalised(&node);
@@ -303,7 +305,7 @@ impl HealthManager {
             this.feed(input, ctx);
             if read {
                 this.apply_penalties(ctx);
-                this.store_reasons(ctx);
+                ctx.run_later(BOOKKEEPING_DELAY, Self::store_reasons);
             }
         }));
     }

@@ -6,12 +6,15 @@
 
 pub(super) mod listener;
 
-use super::PostgresStore;
+use super::{
+    PostgresStore,
+    reads::{Read, read},
+};
 use crate::store::{
     Answer, ChangeFeed, FeedPosition, Listener, Polled, StoreError, StoreErrorKind, StoreOp, Target, UpToDate,
     cache::{CHANGES_MAX, PolledDoc},
     rows,
-    statement::Statement,
+    statement::{Document, Statement},
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +31,8 @@ macro_rules! up_to_date {
         )
     };
 }
+
+pub(super) const UP_TO_DATE: Read = read!(up_to_date);
 
 /// A snapshot on one run of one server.
 #[derive(Serialize, Deserialize)]
@@ -85,11 +90,10 @@ FROM ",
 
 impl ChangeFeed for PostgresStore {
     fn up_to_date<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<UpToDate>> {
-        let by_id = up_to_date!("r.repository_id = $1");
-        let read = Statement::about(target, by_id, up_to_date!("r.virtual_storage = $1 AND r.relative_path = $2"));
         Box::pin(async move {
             let op = StoreOp::UpToDate;
-            self.ask(op, read).await?.map(|json| rows::decode(op, &json)).transpose()
+            let row: Option<Document> = self.read_about(op, &self.groups.up_to_date, UP_TO_DATE, target).await?;
+            row.and_then(|row| row.document).map(|json| rows::decode(op, &json)).transpose()
         })
     }
 

@@ -72,6 +72,8 @@ pub(super) struct Connection {
     read_request: ReadRequest,
     /// Whether each statement must set its own settings.
     pub(super) pooled: bool,
+    /// Whether a warm-up is due. Behind a pooler it would reach an arbitrary session.
+    pub(super) is_cold: bool,
     pub(super) schema: Schema,
     server: ConnectedServer,
     last_open: LastOpen,
@@ -89,7 +91,18 @@ impl Connection {
             || schema == Schema::default() && drive_while(&mut wire, keeps_statements(&client)).await.unwrap_or(false);
         let prepared = keeps.then(Prepared::new);
         let (client, last_open) = (Some(client), LastOpen::now(losses));
-        Connection { client, wire, read_request, pooled, schema, server, last_open, prepared, _permit: permit }
+        Connection {
+            client,
+            wire,
+            read_request,
+            pooled,
+            is_cold: !pooled,
+            schema,
+            server,
+            last_open,
+            prepared,
+            _permit: permit,
+        }
     }
 
     /// Whether the connection can send the next statement: it is open, and leads to the newest server. Processes received
@@ -167,15 +180,16 @@ impl Connection {
         Ok(())
     }
 
-    /// Sends a statement without preparing it. All data is sent when this is first polled.
-    pub(super) async fn send_unprepared(
+    /// Sends a statement without preparing it first. All data is sent when this is first polled.
+    pub(super) async fn send_at_once(
         &mut self,
         op: StoreOp,
         request: &Request,
         options: &PostgresOptions,
     ) -> Result<(), StoreError> {
         let transaction = self.pooled.then(|| self.transaction(options, None));
-        self.send(op, request, transaction, false).await.map(drop)
+        let is_prepared = self.prepared.as_ref().is_some_and(|prepared| prepared.contains_key(&request.sql));
+        self.send(op, request, transaction, is_prepared).await.map(drop)
     }
 
     /// Starts a transaction that sets all settings for itself only. Behind a pooler it fails on another server.

@@ -71,6 +71,20 @@ impl Pool {
         }
     }
 
+    /// Lends an idle connection whose warm-up is due, once.
+    pub(crate) fn take_cold(&self) -> Option<Object<Connection>> {
+        let mut idle: Vec<_> = std::iter::from_fn(|| self.idle.try_get().ok()).collect();
+        // The others return in their former order.
+        idle.reverse();
+        let mut cold = idle.remove(idle.iter().rposition(|connection| connection.is_cold)?);
+        cold.is_cold = false;
+        if cold.is_usable() {
+            return Some(cold);
+        }
+        drop(Object::take(cold));
+        None
+    }
+
     /// Whether a connection is open, idle or in use.
     fn has_open(&self) -> bool {
         self.idle.status().size > 0

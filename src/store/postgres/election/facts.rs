@@ -13,7 +13,11 @@ use crate::rules::{
     settings::Settings,
     time::{Age, DatabaseTime},
 };
-use crate::store::{ElectionSnapshot, StoreError, StoreOp, StoredSettings, Target, rows, statement::Statement};
+use crate::store::{
+    ElectionSnapshot, StoreError, StoreOp, StoredSettings,
+    postgres::reads::{Read, read},
+    rows,
+};
 use diesel::{
     QueryableByName,
     data_types::PgTimestamp,
@@ -29,7 +33,7 @@ use std::time::Duration;
 /// does not grow with the number of nodes. `LIMIT 1` is a hint for tables that were never analysed: without it the
 /// planner expects hundreds of rows and compiles the statement (JIT), which takes 100 times as long as the lookup.
 macro_rules! election_facts {
-    ($members:literal, $supervisors:literal, $condition:literal) => {
+    ($members:literal, $votes:literal, $supervisors:literal, $condition:literal) => {
         concat!(
             "\
 SELECT statement_timestamp() AS at,
@@ -59,7 +63,9 @@ CROSS JOIN LATERAL (
     SELECT array_agg(ns.praefect_name::text) AS vote_supervisors, array_agg(ns.node_name::text) AS vote_storages,
         array_agg(ns.verdict) AS vote_opinions, array_agg(ns.incarnation) AS vote_incarnations,
         array_agg(ns.last_contact_attempt_at) AS vote_contacts, array_agg(ns.last_seen_active_at) AS vote_sightings
-    FROM node_status ns
+    FROM ",
+            $votes,
+            " ns
     WHERE ns.shard_name = r.virtual_storage AND ns.node_name = ANY (replica.replica_storages)) vote
 CROSS JOIN LATERAL (
     SELECT array_agg(name) AS supervisor_names, array_agg(incarnation) AS supervisor_incarnations,
@@ -84,6 +90,7 @@ CASE WHEN s.policy = 'half' THEN (
         FROM (SELECT praefect_name, max(last_contact_attempt_at) AS at
               FROM node_status WHERE shard_name = r.virtual_storage AND isfinite(last_contact_attempt_at)
               GROUP BY praefect_name) m) END",
+            "node_status",
             $supervisors,
             $condition
         )
@@ -91,27 +98,24 @@ CASE WHEN s.policy = 'half' THEN (
 }
 macro_rules! without_members {
     ($supervisors:literal, $condition:literal) => {
-        election_facts!("NULL::text", $supervisors, $condition)
-    };
-}
-/// The statements without and with members, for a usual table of supervisors and for a crowded one.
-macro_rules! statements {
-    ($condition:literal) => {
-        [
-            [without_members!("supervisors", $condition), with_members!("supervisors", $condition)],
-            [without_members!("quorate_supervisors()", $condition), with_members!("quorate_supervisors()", $condition)],
-        ]
+        election_facts!("NULL::text", "node_status", $supervisors, $condition)
     };
 }
 
-/// The statement that reads the facts of one repository; with `members`, also what policy `half` needs. If the table of
-/// supervisors is `crowded` with old versions, the cost stays the same.
-pub(crate) fn read(target: &Target, members: bool, crowded: bool) -> Statement {
-    const BY_ID: [[&str; 2]; 2] = statements!("repository_id = $1");
-    const BY_PATH: [[&str; 2]; 2] = statements!("virtual_storage = $1 AND relative_path = $2");
-    let of = |statements: [[&'static str; 2]; 2]| statements[usize::from(crowded)][usize::from(members)];
-    Statement::about(target, of(BY_ID), of(BY_PATH))
+/// Reads the facts of a repository; with `members`, also what policy `half` needs. If the table of supervisors is `crowded`
+/// with old versions, the cost stays the same.
+pub(in crate::store::postgres) fn all(members: bool, crowded: bool) -> Read {
+    match (members, crowded) {
+        (false, false) => read!(without_members, "supervisors"),
+        (true, false) => read!(with_members, "supervisors"),
+        (false, true) => read!(without_members, "quorate_supervisors()"),
+        (true, true) => read!(with_members, "quorate_supervisors()"),
+    }
 }
+
+/// The same row without votes and supervisors. The planner leaves their tables out.
+pub(in crate::store::postgres) const WITHOUT_VOTES: Read =
+    read!(election_facts, "NULL::text", "(SELECT * FROM node_status WHERE false)", "supervisors WHERE false");
 
 /// What decides whether a recorded primary may stay: single rows found by index.
 macro_rules! incumbent {
@@ -140,11 +144,8 @@ CROSS JOIN (SELECT cluster_id FROM settings LIMIT 1) s"
     };
 }
 
-/// The statement that reads a recorded primary; returns no row if that has no replica.
-pub(crate) fn read_incumbent(target: &Target) -> Statement {
-    let by_path = incumbent!("virtual_storage = $1 AND relative_path = $2");
-    Statement::about(target, incumbent!("repository_id = $1"), by_path)
-}
+/// Reads a recorded primary; returns no row if that has no replica.
+pub(in crate::store::postgres) const INCUMBENT: Read = read!(incumbent);
 
 /// Microseconds from 1970, where [`DatabaseTime`] starts, to 2000, where the server's stamps start.
 const SERVER_EPOCH: i64 = 946_684_800_000_000;

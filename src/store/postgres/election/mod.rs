@@ -1,5 +1,6 @@
 //! Facts and commits of elections.
 
+pub(super) mod commit;
 pub(super) mod facts;
 mod history;
 mod incumbent;
@@ -10,12 +11,14 @@ use super::{
     dsl::{age, ago},
     schema::{decisions, primary_changes},
 };
-use crate::rules::{election::Incumbent, epoch::Epoch, ids::RepositoryId};
+use crate::rules::{
+    election::Incumbent,
+    ids::{RepositoryId, Voter},
+};
 use crate::store::{
     Answer, CasOutcome, ElectionSnapshot, ElectionStore, FailoverPause, HistoryPage, HistoryPosition, PrimaryChange,
     Proposal, StoreOp, Target,
     models::{HistoryRow, page_size},
-    statement::Statement,
 };
 use diesel::prelude::*;
 use facts::FactsRow;
@@ -27,7 +30,11 @@ impl ElectionStore for PostgresStore {
         Box::pin(async move {
             let op = StoreOp::ElectionFacts;
             let (asked, crowded) = (self.counts_members.load(Ordering::Relaxed), self.crowded.load(Ordering::Relaxed));
-            let Some(mut row): Option<FactsRow> = self.first(op, facts::read(target, asked, crowded)).await? else {
+            let read = |members| {
+                let groups = if members { &self.groups.facts_with_members } else { &self.groups.facts };
+                self.read_about::<FactsRow>(op, groups, facts::all(members, crowded), target)
+            };
+            let Some(mut row) = read(asked).await? else {
                 return Ok(None);
             };
             let needed = row.needs_members();
@@ -37,37 +44,35 @@ impl ElectionStore for PostgresStore {
             if needed && !asked {
                 // The policy has just become `half`, or this is the first read: read again, so that all facts come from
                 // one snapshot.
-                let Some(whole) = self.first(op, facts::read(target, true, crowded)).await? else { return Ok(None) };
+                let Some(whole) = read(true).await? else { return Ok(None) };
                 row = whole;
             }
             row.into_snapshot().map(Some)
         })
     }
 
+    fn replica_facts<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<ElectionSnapshot>> {
+        Box::pin(async move {
+            let groups = &self.groups.facts_without_votes;
+            let row = self.read_about(StoreOp::ElectionFacts, groups, facts::WITHOUT_VOTES, target).await?;
+            row.map(FactsRow::into_snapshot).transpose()
+        })
+    }
+
     fn incumbent<'a>(&'a self, target: &'a Target) -> Answer<'a, Option<Incumbent>> {
         Box::pin(async move {
-            let row: Option<IncumbentRow> = self.first(StoreOp::ElectionFacts, facts::read_incumbent(target)).await?;
+            let row =
+                self.read_about(StoreOp::ElectionFacts, &self.groups.incumbents, facts::INCUMBENT, target).await?;
             row.map(IncumbentRow::into_incumbent).transpose()
         })
     }
 
     fn primary_cas<'a>(&'a self, proposal: &'a Proposal) -> Answer<'a, CasOutcome> {
-        let Proposal { decision, repository, virtual_storage: _, from: _, expected, to, proposer, why, evidence } =
-            proposal;
-        let call = Statement::new(
-            "SELECT quorate_primary_cas($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)::text AS document",
-        )
-        .text(decision.as_str())
-        .bigint(repository.0)
-        .optional_bigint(expected.epoch.map(Epoch::to_i64))
-        .bigint(expected.era.0)
-        .bigint(expected.facts_version.0)
-        .bigint(expected.at.0)
-        .optional_text(to.as_ref().map(|storage| storage.as_str()))
-        .voter(proposer)
-        .text(why.as_str())
-        .text(evidence.as_str());
-        Box::pin(self.written(StoreOp::PrimaryCas, call))
+        Box::pin(self.commit_election(proposal))
+    }
+
+    fn warm_up<'a>(&'a self, voter: &'a Voter) -> Answer<'a, ()> {
+        Box::pin(self.warm_up_connections(voter))
     }
 
     fn failover_pause(&self) -> Answer<'_, Option<FailoverPause>> {
