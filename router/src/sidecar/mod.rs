@@ -3,6 +3,7 @@
 
 pub(crate) mod paths;
 pub(crate) mod routes;
+mod takeovers;
 
 use crate::{
     call::{
@@ -47,6 +48,20 @@ pub(super) struct Attempts {
 impl Attempts {
     /// Returns a response that the sidecar has confirmed.
     pub(super) async fn try_once(
+        &mut self,
+        routes: &Routes,
+        call: &mut Call,
+        route: &SidecarRoute,
+        kind: Traffic,
+    ) -> Result<Response, Failed> {
+        // A program takes its time to start, whatever the load.
+        if route.starts_takeover.swap(false, Ordering::Relaxed) && !call.is_for_program {
+            return routes.cache.takeovers.run(Box::pin(self.send(routes, call, route, kind))).await;
+        }
+        self.send(routes, call, route, kind).await
+    }
+
+    async fn send(
         &mut self,
         Routes { calls, cache }: &Routes,
         call: &mut Call,

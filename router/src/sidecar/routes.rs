@@ -1,7 +1,10 @@
 //! Where a call to sidecars goes. They check a route themselves, so an outdated one does no harm: the router keeps the last one of each
 //! repository, and uses it for as long as the database is down.
 
-use super::paths::{check_new_path, paths_reach_commands};
+use super::{
+    paths::{check_new_path, paths_reach_commands},
+    takeovers::Takeovers,
+};
 use crate::{
     call::{Call, Failed, context::Calls},
     decision::Failure,
@@ -40,12 +43,15 @@ pub(crate) struct SidecarRoute {
     pub(super) header: HeaderValue,
     /// Whether the primary has confirmed a call with it.
     pub(super) is_confirmed: AtomicBool,
+    /// Whether it follows the route of an earlier election, and no call has used it yet.
+    pub(super) starts_takeover: AtomicBool,
 }
 
 impl SidecarRoute {
-    fn new(primary: Arc<Primary>, route: Route) -> Arc<Self> {
+    fn new(primary: Arc<Primary>, route: Route, last: Option<&Route>) -> Arc<Self> {
+        let starts_takeover = last.is_some_and(|last| last.claim != route.claim).into();
         let header = encoded(&serde_json::to_string(&route).unwrap_or_default());
-        Arc::new(Self { primary, route, header, is_confirmed: AtomicBool::new(false) })
+        Arc::new(Self { primary, route, header, is_confirmed: AtomicBool::new(false), starts_takeover })
     }
 
     pub(super) fn repository(&self) -> RepositoryId {
@@ -58,11 +64,14 @@ impl SidecarRoute {
 }
 
 #[derive(Default)]
-pub(crate) struct RouteCache(Mutex<HashMap<Target, Arc<SidecarRoute>>>);
+pub(crate) struct RouteCache {
+    routes: Mutex<HashMap<Target, Arc<SidecarRoute>>>,
+    pub(super) takeovers: Takeovers,
+}
 
 impl RouteCache {
     fn all(&self) -> MutexGuard<'_, HashMap<Target, Arc<SidecarRoute>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -83,7 +92,7 @@ impl RouteCache {
                 !count.is_multiple_of(8)
             });
         }
-        let new = SidecarRoute::new(primary, route);
+        let new = SidecarRoute::new(primary, route, all.get(target).map(|last| &last.route));
         all.insert(target.clone(), Arc::clone(&new));
         new
     }
