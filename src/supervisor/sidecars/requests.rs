@@ -4,7 +4,7 @@ use crate::{
     error::Error,
     rules::{
         cache::Freshness,
-        election::{FailedWrites, Primary, Target, WriteFailure},
+        election::{ElectionFacts, FailedWrites, Primary, Target, WriteFailure},
         epoch::Generation,
         ids::{NodeId, Storage},
         sidecar::{Claim, HandOver, Order, PROGRAM_FAILED, Reply, Request, RequestKind, Route, hand_over},
@@ -51,7 +51,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 return Ok(Some(Order::Reply(id, Reply::Route(route))));
             }
             RequestKind::Acknowledge(applied, copies) => {
-                return Ok(Some(Order::Reply(id, self.change_in_sync(primary, applied, copies).await?)));
+                return Ok(Some(Order::Reply(id, self.change_in_sync(facts, primary, applied, copies).await?)));
             }
             RequestKind::Import { replica, replaces } => {
                 if self.replica_set(facts).hosts().any(|host| *host == replica) {
@@ -112,6 +112,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// The sidecars themselves record the new generation on their disks.
     async fn change_in_sync(
         &self,
+        before: &ElectionFacts,
         primary: Primary,
         applied: BTreeSet<Storage>,
         copies: Option<u32>,
@@ -124,6 +125,17 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         let generation = done?.generation;
         self.read_elsewhere(&write);
+        let reply = |facts: &ElectionFacts, in_sync| Reply::Acknowledged {
+            generation,
+            in_sync,
+            copies: self.replica_set(facts).needed(copies.into()) as usize,
+        };
+        // If all that applied the write were in sync, and no other write came in between, they are the new set.
+        let is_next = before.generation.and_then(|last| last.0.checked_add(1)) == Some(generation.0);
+        let none_was_ahead = before.replicas.iter().all(|replica| replica.generation < generation);
+        if is_next && none_was_ahead && write.applied.is_subset(&before.up_to_date()) {
+            return Ok(reply(before, write.applied));
+        }
         // A replica that has reached this generation since has joined the primary after it asked, and stays a member anyway.
         let facts = self.replica_facts(stored.repository).await?.facts;
         let having = facts.replicas.iter().filter(|replica| replica.generation >= generation);
@@ -131,6 +143,6 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if !in_sync.contains(&write.primary.storage) {
             return Err(Error::Contended);
         }
-        Ok(Reply::Acknowledged { generation, in_sync, copies: self.replica_set(&facts).needed(copies.into()) as usize })
+        Ok(reply(&facts, in_sync))
     }
 }

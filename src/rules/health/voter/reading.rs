@@ -28,6 +28,8 @@ const LONG: Duration = Duration::from_millis(50);
 const MANY: usize = 1_000;
 /// The longest pause: less than a heartbeat interval.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pause after a node was voted down. The remaining votes about it change nothing, and their reads would delay its elections.
+const AFTER_FAILURE: Duration = Duration::from_millis(20);
 
 /// The stored settings with their revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,7 +110,7 @@ impl VoterStateMachine {
             }
             self.on_votes_read(&facts, effects);
             let nodes = facts.evaluate(&self.settings);
-            self.penalise_deposed(&nodes, effects);
+            self.penalise_deposed(now, &nodes, effects);
             self.publish(nodes, effects);
         }
         if read_again {
@@ -116,8 +118,8 @@ impl VoterStateMachine {
         }
     }
 
-    /// Penalises the nodes that became unhealthy with this consensus.
-    fn penalise_deposed(&mut self, nodes: &BTreeMap<NodeId, NodeConsensus>, effects: &mut Vec<Effect>) {
+    /// Penalises the nodes that became unhealthy with this consensus, and pauses the reads.
+    fn penalise_deposed(&mut self, now: Timestamp, nodes: &BTreeMap<NodeId, NodeConsensus>, effects: &mut Vec<Effect>) {
         if self.in_rounds() {
             return;
         }
@@ -130,6 +132,7 @@ impl VoterStateMachine {
                     let last = penalties.last.get(node).copied();
                     let (seen, lasting) = (last.map(|last| last.until), lasting(last, penalties.at));
                     effects.push(Effect::Penalise { node: node.clone(), seen, lasting });
+                    self.reads.not_before = self.reads.not_before.max(now.after(AFTER_FAILURE));
                 }
                 Verdict::Healthy | Verdict::Unhealthy | Verdict::Undecided => {}
             }

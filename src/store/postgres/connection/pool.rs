@@ -71,8 +71,12 @@ impl Pool {
         }
     }
 
-    /// Lends an idle connection whose warm-up is due, once.
+    /// Lends an idle connection whose warm-up is due, once. None while the pool has other work.
     pub(crate) fn take_cold(&self) -> Option<Object<Connection>> {
+        let (open, available) = self.status();
+        if available < open {
+            return None;
+        }
         let mut idle: Vec<_> = std::iter::from_fn(|| self.idle.try_get().ok()).collect();
         // The others return in their former order.
         idle.reverse();
