@@ -29,7 +29,7 @@ const MANY: usize = 1_000;
 /// The longest pause: less than a heartbeat interval.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The pause after a node was voted down. The remaining votes about it change nothing, and their reads would delay its elections.
-const AFTER_FAILURE: Duration = Duration::from_millis(20);
+const AFTER_FAILURE: Duration = Duration::from_millis(50);
 
 /// The stored settings with their revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
