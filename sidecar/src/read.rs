@@ -5,7 +5,7 @@ use crate::{
     mailbox::Caller,
     payload::Body,
     protocol::{Call, Refusal, Route},
-    service::{self, NotSent},
+    service::{self, NotSent, ROLE_KEY},
 };
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderValue, Request, Response};
@@ -30,7 +30,7 @@ pub(crate) async fn read(
     let mut read = Read { caller: shared.call(path, Call::Read(route)), limit: shared.options.write_timeout };
     timeout(read.limit, read.caller.next()).await.map_err(|_| Error::Unconfirmed)??;
     let mut service = service::ready(shared).await.ok_or(Error::Refused(Refusal::ServiceUnavailable))?;
-    request.headers_mut().insert("quorate-role", HeaderValue::from_static("primary"));
+    request.headers_mut().insert(ROLE_KEY, HeaderValue::from_static("primary"));
     let (mut head, mut body) = read.unless_refused(service.call(request)).await?.into_parts();
     if body.is_end_stream() {
         return read.confirm().await.map(|()| Response::from_parts(head, body));

@@ -5,7 +5,7 @@ use crate::{
     Body, Error,
     front::Attempt,
     protocol::{Claim, Refusal, RequestId, Retry, Route},
-    service::new_paths,
+    service::{ROLE_KEY, new_paths},
 };
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderValue, Request, Response, request::Parts};
@@ -138,7 +138,7 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
     let is_read = headers.get(CALL_KEY).is_some_and(|kind| kind == "read");
     if is_read && node.front.is_none() && headers.get("quorate-read").is_some_and(|from| from == "replica") {
         for_service(&mut head.headers);
-        head.headers.insert("quorate-role", HeaderValue::from_static("replica"));
+        head.headers.insert(ROLE_KEY, HeaderValue::from_static("replica"));
         let response = node.service.clone().oneshot(Request::from_parts(head, body)).await;
         return Ok(response.unwrap_or_else(|status| Status::unavailable(status.message()).into_http()));
     }

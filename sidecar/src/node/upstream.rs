@@ -3,6 +3,7 @@
 use super::metadata_limit::MetadataLimit;
 use crate::{
     Body, NotSent,
+    payload::Metadata,
     service::{handlers::Line, rewind::Rewindable},
 };
 use http::{Request, Response};
@@ -74,6 +75,8 @@ impl Pool {
 async fn send(connection: Arc<DirectConnection>, request: Request<Body>) -> Result<Response<DirectBody>, Status> {
     let (mut head, body) = request.into_parts();
     let line = std::mem::take(&mut head.extensions).remove::<Line>();
+    // Cheaper to keep than a clone of the headers.
+    let metadata = Metadata::from(&head.headers);
     let (rewindable, mut body) = Rewindable::new(body);
     let mut resends = 0;
     loop {
@@ -82,7 +85,10 @@ async fn send(connection: Arc<DirectConnection>, request: Request<Body>) -> Resu
         }
         let began = Instant::now();
         let closings = connection.closings();
-        let refusal = match connection.call(head.clone(), body).await {
+        let headers = std::mem::take(&mut head.headers);
+        let mut attempt = head.clone();
+        attempt.headers = headers;
+        let refusal = match connection.call(attempt, body).await {
             Err(status) if resends < RESENDS_MAX && never_arrived(&status) => status,
             ended => return ended,
         };
@@ -94,6 +100,7 @@ async fn send(connection: Arc<DirectConnection>, request: Request<Body>) -> Resu
             return Err(refusal);
         }
         body = rewindable.rewind().ok_or(refusal)?;
+        head.headers = metadata.headers();
         resends += 1;
     }
 }

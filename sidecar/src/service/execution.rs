@@ -3,7 +3,7 @@
 //! The futures of rare cases are boxed, because each write allocates and copies the whole future of its job.
 
 use super::{
-    NotSent, VERIFY,
+    NotSent, ROLE_KEY, VERIFY,
     digests::{self, Comparison},
     handlers::{self, Line, Probe},
     positions,
@@ -154,7 +154,7 @@ impl Job {
         let span = Span::client(&write.method, headers);
         span.set("quorate.node", shared.name.as_str());
         span.set("quorate.role", role);
-        headers.insert("quorate-role", HeaderValue::from_static(role));
+        headers.insert(ROLE_KEY, HeaderValue::from_static(role));
         positions::attach(headers, self.execution.position);
         set_grpc_timeout(headers, shared.options.write_timeout);
         if let Some(credential) = shared.options.authorization().filter(|_| self.is_replay()) {

@@ -31,7 +31,7 @@ use crate::{
 };
 use bytes::Bytes;
 use digests::Comparison;
-use http::{Request, Response};
+use http::{HeaderName, Request, Response};
 use http_body_util::BodyExt as _;
 use quorate::rules::{backoff::Backoff, sidecar::Condition};
 use std::{any::Any, io, pin::pin, time::Duration};
@@ -40,6 +40,9 @@ use tonic::Status;
 use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
 
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
+
+/// Tells the service whether it is called as the primary or as a replica.
+pub(crate) const ROLE_KEY: HeaderName = HeaderName::from_static("quorate-role");
 
 pub(crate) type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 

@@ -9,7 +9,7 @@ use crate::{
     findings::Kind,
     protocol::{Applied, Position},
 };
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use quorate::rules::epoch::Epoch;
 use std::{
     collections::{HashMap, HashSet},
@@ -25,7 +25,7 @@ use std::{
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
-const KEY: &str = "quorate-position";
+const KEY: HeaderName = HeaderName::from_static("quorate-position");
 const RESPONSE_WITHIN: Duration = Duration::from_secs(10);
 /// How long a repository's first use waits for its position.
 const AUDIT_WITHIN: Duration = Duration::from_secs(2);
