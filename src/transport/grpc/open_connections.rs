@@ -90,11 +90,21 @@ impl CountedConnection {
 
     /// After a write to a closed connection with nothing read yet, reads what the peer has sent, which may be an alert: HTTP/2
     /// does not read after a failed write. A closed connection is soon readable, and the write is then tried again.
-    fn explain_failed_write<T>(&mut self, cx: &mut Context<'_>, result: io::Result<T>) -> Poll<io::Result<T>> {
+    ///
+    /// After GOAWAY a server closes as soon as it has sent its last response. Writes then count as `complete`, so that this is read.
+    fn explain_failed_write<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        result: io::Result<T>,
+        complete: T,
+    ) -> Poll<io::Result<T>> {
         let is_closed = result.as_ref().is_err_and(|error| {
             [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset, io::ErrorKind::ConnectionAborted]
                 .contains(&error.kind())
         });
+        if is_closed && self.counted.is_none() {
+            return Poll::Ready(Ok(complete));
+        }
         if is_closed && !self.has_read {
             let mut bytes = [0; 16];
             let read = ready!(Pin::new(&mut self.raw).poll_read(cx, &mut ReadBuf::new(&mut bytes)));
@@ -141,7 +151,7 @@ impl AsyncWrite for CountedConnection {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = ready!(Pin::new(&mut this.raw).poll_write_vectored(cx, slices));
-        this.explain_failed_write(cx, written)
+        this.explain_failed_write(cx, written, slices.iter().map(|slice| slice.len()).sum())
     }
     fn is_write_vectored(&self) -> bool {
         self.raw.is_write_vectored()
@@ -149,7 +159,7 @@ impl AsyncWrite for CountedConnection {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let flushed = ready!(Pin::new(&mut this.raw).poll_flush(cx));
-        this.explain_failed_write(cx, flushed)
+        this.explain_failed_write(cx, flushed, ())
     }
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.get_mut().raw).poll_shutdown(cx)
@@ -160,6 +170,24 @@ impl AsyncWrite for CountedConnection {
 mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn only_after_a_goaway_is_a_closed_connection_read_to_its_end_despite_writes() {
+        for (kind, is_goaway) in [(7, true), (6, false)] {
+            let (near, mut server) = tokio::io::duplex(64);
+            let mut connection = CountedConnection::new(
+                Box::new(near),
+                OpenConnections::default(),
+                Mismatch::new("h:1"),
+                Arc::default(),
+            );
+            server.write_all(&[0, 0, 8, kind, 0, 0, 0, 0, 0]).await.unwrap();
+            connection.read_exact(&mut [0; 9]).await.unwrap();
+            drop(server);
+            connection.write_all(b"a window update").await.unwrap();
+            assert_eq!(connection.flush().await.is_ok(), is_goaway);
+        }
+    }
 
     #[test]
     fn a_connection_counts_until_it_is_dropped() {
