@@ -126,13 +126,13 @@ impl Unplugged {
 async fn a_read_on_a_dead_connection_is_repeated_and_the_other_connections_are_not_tried_in_turn() {
     let fixture = Fixture::new().await;
     let (id, _) = fixture.create("r", Some("g1")).await;
-    let (target, proxy) = (Target::Id(id), Unplugged::new(&fixture.url).await);
+    let proxy = Unplugged::new(&fixture.url).await;
     let store = PostgresStore::connect_through(&proxy.url, &fixture.url, PostgresOptions::default()).await.unwrap();
     let busy =
         async || assert!(join_all((0..60).map(|_| store.primary_history(id, 1))).await.iter().all(Result::is_ok));
     busy().await;
     let tried = proxy.cut();
-    store.election_facts(&target).await.expect("the read is repeated");
+    store.primary_history(id, 1).await.expect("the read is repeated");
     let written = store.repository_create(&new_repository("s", Some("g1"))).await;
     assert!(matches!(written.expect("no dead connection is left"), Outcome::Done(_)));
     assert_eq!(proxy.tried.load(Ordering::Relaxed) - tried, 2, "one by the read, and one by a check");
