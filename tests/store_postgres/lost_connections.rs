@@ -127,10 +127,14 @@ async fn a_read_on_a_dead_connection_is_repeated_and_the_other_connections_are_n
     let fixture = Fixture::new().await;
     let (id, _) = fixture.create("r", Some("g1")).await;
     let proxy = Unplugged::new(&fixture.url).await;
-    let store = PostgresStore::connect_through(&proxy.url, &fixture.url, PostgresOptions::default()).await.unwrap();
-    let busy =
-        async || assert!(join_all((0..60).map(|_| store.primary_history(id, 1))).await.iter().all(Result::is_ok));
-    busy().await;
+    let options = PostgresOptions { pool_size: 5, ..PostgresOptions::default() };
+    let store = PostgresStore::connect_through(&proxy.url, &fixture.url, options).await.unwrap();
+    // A connection that is cut while it opens would count as tried.
+    quorate::testing::wait::until_async("the pool is full", Duration::from_secs(60), async || {
+        assert!(join_all((0..60).map(|_| store.primary_history(id, 1))).await.iter().all(Result::is_ok));
+        format!("{store:?}").contains("available: 5")
+    })
+    .await;
     let tried = proxy.cut();
     store.primary_history(id, 1).await.expect("the read is repeated");
     let written = store.repository_create(&new_repository("s", Some("g1"))).await;
