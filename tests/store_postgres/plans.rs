@@ -9,6 +9,8 @@ use quorate::store::placement::{MoveChange, MoveStep};
 
 /// A tenth of the default of `jit_above_cost`.
 const COST_MAX: f64 = 10_000.0;
+/// For a statement that repositories share. The planner expects 100 of them, and `jit` is off.
+const GROUP_COST_MAX: f64 = 20.0 * COST_MAX;
 /// What `enable_seqscan = off` adds for a table that has no other plan, such as `settings`. Such functions turn `jit` off.
 const DISABLE_COST: f64 = 1e10;
 /// Tables that grow with repositories or with time.
@@ -240,15 +242,23 @@ async fn frequent_statements_use_indexes_without_table_statistics() {
     // The same holds for a page of moves.
     let is_moves = |plan: &Planned| plan.text.contains("FROM moves w WHERE stage = 'waiting'");
     assert!(plans.iter().any(is_moves), "the plans include pages of moves");
-    // The planner expects 100 repositories in a group.
     let is_group = |plan: &Planned| {
         ["SELECT wanted.place", "jsonb_array_elements(listed)"].iter().any(|part| plan.text.contains(part))
     };
-    let cost_max = |plan: &Planned| if is_group(plan) { 100.0 * COST_MAX } else { COST_MAX };
+    let cost_max = |plan: &Planned| {
+        let is_small_table = plan.text == "SELECT * FROM settings" || plan.scanned.iter().eq(["pauses"]);
+        if is_group(plan) {
+            GROUP_COST_MAX
+        } else if is_small_table {
+            DISABLE_COST + COST_MAX
+        } else {
+            COST_MAX
+        }
+    };
     let bad: BTreeSet<String> = plans
         .iter()
         .filter(|plan| {
-            plan.cost % DISABLE_COST > cost_max(plan) && !is_page(plan) && !is_moves(plan)
+            plan.cost > cost_max(plan) && !is_page(plan) && !is_moves(plan)
                 || LARGE.iter().any(|table| plan.scanned.contains(*table))
         })
         .map(|plan| format!("{:.0}, reads all of {:?}: {}", plan.cost, plan.scanned, plan.text))
