@@ -2,7 +2,16 @@
 
 use crate::world::{LIMIT, World, node, path, verdict};
 use quorate::{
-    rules::{epoch::EpochLog, health::Verdict, settings::Profile},
+    Error,
+    placement::PlacementError,
+    rules::{
+        epoch::EpochLog,
+        health::{
+            Verdict,
+            evidence::{Evidence, Soft},
+        },
+        settings::Profile,
+    },
     store::EpochLogStore as _,
     testing::wait,
 };
@@ -57,4 +66,29 @@ async fn the_disk_of_a_sidecar_does_not_return_under_another_name() {
     wait::until("the reason is known", LIMIT, || format!("{:?}", one.sidecar_reports()).contains("the disk of v/g3"))
         .await;
     assert!(!world.store.epoch_logs().await.unwrap().contains_key(&node("g4")));
+}
+
+#[actix::test]
+async fn a_clone_joins_only_when_the_quorum_has_its_original_as_down() {
+    let world = World::new(Profile::Default);
+    let _first = world.supervisor("s1").await;
+    let _second = world.supervisor("s2").await;
+    let original = world.node("g1");
+
+    // Only the third supervisor's probes of the original fail.
+    let world = World { transport: Default::default(), ..world };
+    world.node("g1").answers(Evidence::Soft(Soft::Timeout));
+    let third = world.supervisor("s3").await;
+    verdict(&third, "g1", Verdict::Healthy).await;
+    let mount = |name| world.node(name).epoch_log(None, EpochLog { id: "disk".parse().ok(), highest: None });
+    let join = async || third.check_join(&node("g1"), "tcp://clone:1").await;
+
+    mount("clone");
+    assert!(matches!(join().await, Err(PlacementError::Failed(Error::Timeout(_)))));
+    mount("g1");
+    assert!(join().await.unwrap_err().to_string().contains("still runs at another address"));
+
+    original.answers(Evidence::Soft(Soft::Timeout));
+    verdict(&third, "g1", Verdict::Unhealthy).await;
+    join().await.unwrap();
 }

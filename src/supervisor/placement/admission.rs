@@ -6,7 +6,7 @@ use crate::{
     error::Error,
     rules::{
         epoch::EpochLog,
-        health::prober::Via,
+        health::{Verdict, prober::Via},
         ids::NodeId,
         sidecar::{Responder, is_same_disk, wrong_node},
     },
@@ -24,9 +24,15 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub async fn check_join(&self, node: &NodeId, address: &str) -> Result<(), PlacementError> {
         let Some(store) = self.inner.store.epoch_log_store() else { return Ok(()) };
         let name = &node.storage;
-        let holder = self.node(node).filter(|holder| holder.is_healthy());
+        // This supervisor's own probes may lag behind those of the others, or fail alone.
+        let verdict = self.health_consensus().map(|consensus| consensus.verdict(node));
+        let holder = self.node(node).filter(|holder| holder.is_healthy() || verdict != Some(Verdict::Unhealthy));
         let identify_holder = async { self.identify(node, &holder.as_ref()?.address().to_string()).await };
         let (joining, running) = tokio::join!(self.identify(node, address), identify_holder);
+        if running.is_none() && verdict == Some(Verdict::Healthy) {
+            // The sidecar asks again, and by then the votes may tell.
+            return Err(Error::Timeout(RESPONSE_MAX).into());
+        }
         let Some((log, responder)) = joining else {
             // A new name takes nothing from anybody, and its probes will tell what is wrong.
             let is_new = running.is_none() && !self.is_removed(node);
