@@ -8,7 +8,7 @@ use tokio::{
 };
 
 /// Maximum number of takeovers that one router has in progress.
-const RUNNING_MAX: usize = 128;
+const RUNNING_MAX: usize = 256;
 /// Time after which a call no longer counts: it may be a long one, or its node may hang.
 const COUNTED_FOR: Duration = Duration::from_millis(500);
 /// Time after which a call is sent out of turn.

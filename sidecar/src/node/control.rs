@@ -1,6 +1,6 @@
 //! The control streams of supervisors. Over them the engine asks for what needs the database, so it needs no address or credential of it.
 
-use super::{Node, holdings, usage};
+use super::{Node, bursts::Bursts, holdings, usage};
 use crate::{Error, doubts::CheckResult, snapshot::attempts::Failure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -70,13 +70,17 @@ fn send(to: &Outgoing, message: &impl serde::Serialize) -> Result<(), Status> {
     to.try_send(Ok(message.into())).map_err(|_| Status::unavailable("the supervisor does not read its messages"))
 }
 
-/// Passes the engine's requests on.
-pub(super) async fn forward(node: Arc<Node>, mut requests: mpsc::Receiver<(Arc<str>, Request)>) {
-    while let Some((path, request)) = requests.recv().await {
+/// Passes the engine's requests on. A batch goes to one supervisor, where it shares statements.
+pub(super) async fn forward(node: Arc<Node>, requests: mpsc::Receiver<(Arc<str>, Request)>) {
+    let mut bursts = Bursts::of(requests);
+    while let Some(batch) = bursts.next_batch().await {
         // Not a counter: a primary that asks two things at a time would never get past one of two supervisors.
-        let (id, turn) = (request.id, crate::mailbox::random() as usize);
-        if node.supervisors.ask(turn, &path, request).is_none() {
-            node.engine.order(&path, Order::Reply(id, Reply::Failed));
+        let turn = crate::mailbox::random() as usize;
+        for (path, request) in batch {
+            let id = request.id;
+            if node.supervisors.ask(turn, &path, request).is_none() {
+                node.engine.order(&path, Order::Reply(id, Reply::Failed));
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `calls` | a router's call to the engine, and the result back |
-//! | `control` | the supervisors' control streams |
+//! | `control`, `bursts` | the supervisors' control streams; the batches of requests on them |
 //! | `backup` | their calls for backups and restores |
 //! | `seed` | their call with the files of a new repository |
 //! | `peers` | streams to other sidecars |
@@ -16,6 +16,7 @@
 //! | `upstream`, `metadata_limit` | connections to a service in another process; how much metadata it takes |
 
 mod backup;
+mod bursts;
 mod calls;
 mod control;
 #[cfg(test)]
