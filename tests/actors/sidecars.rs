@@ -1,6 +1,6 @@
 //! The supervisor's end of the control streams. The sidecars are scripts.
 
-use crate::world::{LIMIT, World, ms, path, storage, verdict, vs};
+use crate::world::{LIMIT, World, ms, path, storage, verdict, vs, write};
 use futures_util::{
     StreamExt as _,
     future::BoxFuture,
@@ -116,6 +116,33 @@ async fn a_primary_that_asks_gets_the_present_route_for_its_write_quorum() {
     let Some(Reply::Route(route)) = sidecar.replies.lock().unwrap().pop() else { panic!("no route") };
     assert_eq!((route.claim, route.copies, route.demanded), (sidecar.request.claim, 3, Some(3)));
     assert_eq!(route.hosts, ["g1", "g2", "g3"].map(storage).into());
+}
+
+/// Checks that both the reply and the database have g1 and g2 as the in-sync set.
+async fn acknowledge_without_g3(in_sync_before: &[&str], applied: &[&str]) {
+    let world = World::new(Profile::Default);
+    let acknowledge = RequestKind::Acknowledge(applied.iter().copied().map(storage).collect(), None);
+    let sidecar = Sidecar::asking_for(&world, acknowledge).await;
+    let one = world.supervisor("s1").await;
+    write(&one, &path("r"), in_sync_before).await.unwrap();
+
+    let ports = Ports::new(world.store.clone(), sidecar.clone());
+    let _asked = Supervisor::assemble(world.config("s2"), ports).await.unwrap();
+    wait::until("the request is carried out", LIMIT, || sidecar.was_served()).await;
+    let reply = sidecar.replies.lock().unwrap().iter().find(|reply| **reply != Reply::Failed).cloned();
+    let Some(Reply::Acknowledged { in_sync, .. }) = reply else { panic!("{reply:?}") };
+    assert_eq!(in_sync, ["g1", "g2"].map(storage).into());
+    assert_eq!(in_sync, one.repository(&path("r")).await.unwrap().facts.up_to_date());
+}
+
+#[actix::test]
+async fn an_acknowledgement_drops_the_replicas_that_it_does_not_name() {
+    acknowledge_without_g3(&["g1", "g2", "g3"], &["g1", "g2"]).await;
+}
+
+#[actix::test]
+async fn an_acknowledgement_does_not_report_an_outdated_replica_as_in_sync() {
+    acknowledge_without_g3(&["g1", "g2"], &["g1", "g2", "g3"]).await;
 }
 
 /// A supervisor whose node `g1` is a sidecar that it has probed for a while.

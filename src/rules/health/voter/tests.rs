@@ -475,3 +475,15 @@ mod recused;
 mod votes;
 #[path = "watch_tests.rs"]
 mod watch;
+
+#[test]
+fn reads_of_votes_pause_once_after_a_node_was_voted_down() {
+    let mut driver = Driver::voting();
+    driver.catch_up(&[("g1", Opinion::Up)]);
+    for (opinion, pause) in [(Opinion::Up, 0), (Opinion::Down, 50), (Opinion::Down, 0)] {
+        let _ = driver.facts(&[("g1", opinion)]);
+        let effects = driver.beat(driver.db());
+        assert!(effects.contains(&Effect::ReadFacts { all: false, rest: Duration::from_millis(pause) }), "{effects:?}");
+        driver.wait(pause);
+    }
+}
