@@ -11,6 +11,9 @@ use std::{
     thread,
 };
 
+/// On a busy machine the replicas of the repository with writes can be outdated at any moment.
+const IDLE: &str = "group/project-0003.git";
+
 /// Runs a command that must succeed.
 pub(crate) fn well(cluster: &Cluster, arguments: &[&str]) -> String {
     let (code, said, errors) = cluster.ask(arguments);
@@ -76,7 +79,7 @@ fn a_drain_whose_supervisor_is_killed_is_finished_by_another_one() {
     assert!([0, 1].contains(&drained.0), "{drained:?}");
     drain(&cluster, "g2");
     cluster.start_supervisor(1);
-    let (code, _, errors) = cluster.ask(&["switchover", "group/busy.git", "--to", "g2", "--yes"]);
+    let (code, _, errors) = cluster.ask(&["switchover", IDLE, "--to", "g2", "--yes"]);
     assert!(code == 4 && errors.contains("undrain it first"), "{errors}");
     // No other node is left, so a script must not go on and stop this one.
     assert_eq!(cluster.run(&["dev", "kill", "g3"]).0, 0);
@@ -95,7 +98,13 @@ fn of_two_operators_at_the_same_time_one_is_refused() {
     let [from, epoch, _] = primary.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{primary}") };
     let others: Vec<&str> = ["g1", "g2", "g3"].into_iter().filter(|name| *name != from).collect();
     let switch = |to: &str, more: &[&str]| {
-        cluster.ask(&[["switchover", "group/busy.git", "--expect", epoch, "--to", to].as_slice(), more].concat())
+        let arguments = [["switchover", "group/busy.git", "--expect", epoch, "--to", to].as_slice(), more].concat();
+        let mut result = Default::default();
+        until("the replica is up to date", || {
+            result = cluster.ask(&arguments);
+            !result.2.contains("its replica is outdated")
+        });
+        result
     };
     let (code, _, errors) = switch(others[0], &[]);
     assert!(code == 2 && errors.contains("--yes"), "nobody can answer the question: {errors}");
@@ -151,10 +160,10 @@ fn switchovers_during_a_restart_of_the_database_are_done_once_or_refused() {
 #[test]
 fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
     let cluster = Cluster::start();
-    let primary = well(&cluster, &["primary", "group/busy.git"]);
+    let primary = well(&cluster, &["primary", IDLE]);
     let to = if primary.starts_with("g1") { "g2" } else { "g1" };
     let body = format!(
-        r#"{{"operation":{{"do":"switchover","repository":{{"path":"group/busy.git"}},"to":"{to}"}},"reason":"a dying client"}}"#
+        r#"{{"operation":{{"do":"switchover","repository":{{"path":"{IDLE}"}},"to":"{to}"}},"reason":"a dying client"}}"#
     );
     let request = format!(
         "POST /api/v1/operations HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n\
@@ -167,8 +176,8 @@ fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
         connection
     };
     drop(send());
-    until("the repository has moved", || well(&cluster, &["primary", "group/busy.git"]).starts_with(to));
-    let moved = well(&cluster, &["primary", "group/busy.git"]);
+    until("the repository has moved", || well(&cluster, &["primary", IDLE]).starts_with(to));
+    let moved = well(&cluster, &["primary", IDLE]);
     let mut answer = String::new();
     until("the operation has ended", || {
         answer.clear();
@@ -176,7 +185,7 @@ fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
         !answer.contains("\"running\"")
     });
     assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("\"done\""), "{answer}");
-    assert_eq!(well(&cluster, &["primary", "group/busy.git"]), moved, "it acted once");
+    assert_eq!(well(&cluster, &["primary", IDLE]), moved, "it acted once");
     until("the history shows it once", || well(&cluster, &["history"]).matches("a dying client").count() == 1);
     assert_eq!(cluster.interrupt(), Some(0));
 }
