@@ -135,7 +135,7 @@ fn neither_a_clone_nor_the_disk_of_a_removed_node_joins_by_itself() {
     change(&cluster, 0, &["repo", "move", PATH, "--from=g1", "--to=g4"]);
     join_with_a_copy(&cluster, "g4", "g4 still runs at another address");
     drop(node);
-    change(&cluster, 0, &["decommission", "g4", "--wait-timeout=1m"]);
+    until("g1 can take its replica back", || cluster.ask(&["decommission", "g4", "--wait-timeout=1m", "--yes"]).0 == 0);
     change(&cluster, 0, &["remove-node", "g4"]);
     join_with_a_copy(&cluster, "g4", "g4 was removed, and still has its disk");
     join_with_a_copy(&cluster, "g5", "/g4: correct its address");
