@@ -221,7 +221,7 @@ mod tests {
     fn every_guard_names_a_test_that_exists() {
         let root = crate::root().unwrap();
         let mut text = String::new();
-        ["src", "tests", "router", "server", "sidecar", "examples"]
+        ["src", "tests", "router", "server", "sidecar", "files", "examples"]
             .iter()
             .for_each(|folder| sources(&root.join(folder), &mut text));
         let exists = |guard: &Guard| {
