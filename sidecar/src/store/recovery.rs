@@ -194,7 +194,9 @@ impl Directory {
         if let Some(counts) = witnessed.filter(|counts| commits < counts.committed) {
             tracing::warn!(commits = counts.committed - commits, "the log has lost its unsynced end without a reboot");
         }
-        let is_complete = |run: &Run| run.is_closed || witnessed.is_some_and(|counts| commits >= counts.committed);
+        // The witness is told after each commit. One that lacks more than the last is an outdated copy, which may lack intents, too.
+        let is_witnessed = witnessed.is_some_and(|counts| matches!(commits.checked_sub(counts.committed), Some(0 | 1)));
+        let is_complete = |run: &Run| run.is_closed || is_witnessed;
         let continuity = last_run.filter(is_complete).map(|run| run.continuity);
 
         if synced == 0 {

@@ -367,6 +367,21 @@ async fn a_witness_that_may_have_lost_an_intent_proves_nothing() {
     }
 }
 
+#[tokio::test]
+async fn a_witness_that_lacks_more_than_the_last_commit_proves_nothing() {
+    for (later_commits, is_doubted) in [(1, false), (2, true)] {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, mut head) = with_log(directory.path(), &[10]).await;
+        let outdated = read_files(&witness_of(&store));
+        for _ in 0..later_commits {
+            store.set_intent("a", &mut head, false).unwrap();
+        }
+        let files = [outdated, volume(&store)].concat();
+        crash(store, &files);
+        assert_eq!(reopened(directory.path()), (1, is_doubted, false));
+    }
+}
+
 #[test]
 fn a_full_witness_takes_no_intent_until_one_has_ended() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,7 +1,7 @@
 //! Counts the log's commits in a file in memory, which outlives the process but is not on the log's volume.
 //!
 //! A volume can lose unsynced data without a reboot. Only if the next process finds as many commits in the log as here has nothing been
-//! lost. Without a witness, as in a new container, it assumes a loss. Each run has a file of its own, so an outdated one proves nothing.
+//! lost. Without a witness, as in a new container, it assumes a loss. Each run has a file of its own, so that of an earlier run proves nothing.
 //!
 //! The file also has the intents of running writes, which spares each a commit. An intent matters only in a log that is proven to be
 //! complete: after a loss every repository with a recent write is in doubt anyway. The next run moves the intents into the log.
