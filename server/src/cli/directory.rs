@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     fs,
     io::{self, BufWriter, Write},
-    os::unix::fs::MetadataExt as _,
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
     path::{Component, Path, PathBuf},
     time::SystemTime,
 };
@@ -15,6 +15,8 @@ use tokio::sync::mpsc;
 
 /// Maximum number of names, which are all kept in memory. A repository has no more inodes.
 const NAMES_MAX: usize = 1_000_000;
+/// The name in each member's header. A pax record has the real one.
+const STAND_IN: &str = "member";
 
 /// What a directory held when it was checked.
 #[derive(Debug)]
@@ -26,7 +28,7 @@ pub(crate) struct Directory {
 
 #[derive(Debug, PartialEq, Eq)]
 struct Entry {
-    /// The device and the inode of a file with several names.
+    /// The device and the inode of a file or symbolic link with several names.
     shared: Option<(u64, u64)>,
     bytes: u64,
     modified: SystemTime,
@@ -62,6 +64,40 @@ fn inspect(path: &Path, name: &Path) -> io::Result<fs::Metadata> {
     Ok(metadata)
 }
 
+/// Names and times go into pax records: in headers the crate refuses some names, rewrites the targets of links, and drops fractions of
+/// seconds. `earlier_name` makes the member a hard link.
+fn append(
+    archive: &mut tar::Builder<impl Write>,
+    path: &Path,
+    name: &Path,
+    earlier_name: Option<&Path>,
+) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(path)?;
+    let (sign, time) = match metadata.modified()?.duration_since(SystemTime::UNIX_EPOCH) {
+        Ok(after) => ("", after),
+        Err(before) => ("-", before.duration()),
+    };
+    let modified = format!("{sign}{}.{:09}", time.as_secs(), time.subsec_nanos());
+    let target = match earlier_name {
+        None if metadata.is_symlink() => Some(fs::read_link(path)?),
+        name => name.map(Path::to_owned),
+    };
+    let mut records = vec![("path", name.as_os_str().as_bytes()), ("mtime", modified.as_bytes())];
+    records.extend(target.as_ref().map(|target| ("linkpath", target.as_os_str().as_bytes())));
+    archive.append_pax_extensions(records)?;
+
+    if metadata.is_file() && earlier_name.is_none() {
+        return archive.append_file(STAND_IN, &mut fs::File::open(path)?);
+    }
+    let mut header = tar::Header::new_gnu();
+    header.set_metadata(&metadata);
+    header.set_size(0);
+    if earlier_name.is_some() {
+        header.set_entry_type(tar::EntryType::Link);
+    }
+    archive.append_data(&mut header, STAND_IN, io::empty())
+}
+
 impl Directory {
     /// Fails with the name of the first entry that a repository cannot have, or that cannot be read.
     pub(crate) fn check(root: &Path) -> io::Result<Self> {
@@ -76,7 +112,7 @@ impl Directory {
                 if metadata.is_dir() {
                     unread.push(name.clone());
                 }
-                let shared = (metadata.is_file() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
+                let shared = (!metadata.is_dir() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
                 entries.insert(name, Entry { shared, bytes: metadata.len(), modified: metadata.modified()? });
                 if entries.len() >= NAMES_MAX {
                     return Err(at(root)(io::Error::other(format!("it must have fewer than {NAMES_MAX} entries"))));
@@ -90,20 +126,12 @@ impl Directory {
     pub(crate) fn send(&self, to: mpsc::Sender<Bytes>) -> io::Result<()> {
         let mut archive =
             tar::Builder::new(BufWriter::with_capacity(CHUNK, Upload { to, hash: Context::new(&SHA256) }));
-        archive.follow_symlinks(false);
+        append(&mut archive, &self.root.join("."), Path::new("."), None).map_err(at(&self.root))?;
         let mut first_names = HashMap::new();
         for (name, entry) in &self.entries {
             let path = self.root.join(name);
-            let first = entry.shared.map_or(name, |inode| *first_names.entry(inode).or_insert(name));
-            if first == name {
-                archive.append_path_with_name(&path, name).map_err(at(&path))?;
-            } else {
-                let mut header = tar::Header::new_gnu();
-                header.set_metadata(&fs::symlink_metadata(&path).map_err(at(&path))?);
-                header.set_entry_type(tar::EntryType::Link);
-                header.set_size(0);
-                archive.append_link(&mut header, name, first)?;
-            }
+            let first = entry.shared.map(|inode| *first_names.entry(inode).or_insert(name.as_path()));
+            append(&mut archive, &path, name, first.filter(|first| first != name)).map_err(at(&path))?;
         }
 
         let now = Self::check(&self.root)?.entries;

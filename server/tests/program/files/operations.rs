@@ -11,6 +11,7 @@ use std::{
         fs::{FileExt as _, symlink},
         net::UnixListener,
     },
+    process::Command,
     time::{Duration, Instant},
 };
 
@@ -182,6 +183,25 @@ fn a_directory_is_imported_before_its_program_starts_and_replaces_nothing() {
     assert_eq!(files.read("sub/soft").unwrap(), "old, new");
     files.put("sh:test $(tail -c 3 $BLOBS_DIR/sparse) = end", b"").unwrap();
     assert!(!files.site.path("began-empty").exists());
+}
+
+#[test]
+fn an_import_keeps_odd_names_exact_times_and_links() {
+    let Some(mut files) = Files::new(&[]) else { return };
+    NODES.into_iter().for_each(|node| files.sidecar(node));
+    files.site.configure("s1", None, &NODES);
+    files.site.supervisor("s1");
+    let old = files.site.path("old");
+    fs::create_dir_all(old.join("odd/sub")).unwrap();
+    let list =
+        r"list() { cd $1/odd && stat -c %a .. && find . -printf '%p %y %m %T@ %l\n' | sort && stat -c %h soft; }";
+    let prepare = r"chmod 750 .. && echo > $(printf '\351%0120d' 0) && touch -d @-1.25 sub && ln -s ./sub//. soft && ln -P soft hard";
+    let script = format!("{list}; {prepare} && list .. > ../expected");
+    assert!(Command::new("sh").args(["-c", &script]).current_dir(old.join("odd")).status().unwrap().success());
+
+    files.site.change("s1", &format!("repo add main --from-directory={}", old.display()));
+    files.until_well();
+    files.put(&format!("sh:{list}; list $BLOBS_DIR | diff -a - $BLOBS_DIR/expected"), b"").unwrap();
 }
 
 #[test]
