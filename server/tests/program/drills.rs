@@ -192,9 +192,17 @@ fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
 
 #[test]
 fn a_pause_ends_by_itself_although_its_maker_is_dead() {
-    let cluster = Cluster::start();
-    well(&cluster, &["pause", "--for", "10s", "--reason", "a test", "--yes"]);
-    cluster.kill_supervisor(1);
+    let pause_and_die = |cluster: &Cluster, duration| {
+        let maker = cluster.folder().join("s1.sock").display().to_string();
+        well(
+            cluster,
+            &["--server", &maker, "--timeout", "30s", "pause", "--for", duration, "--reason", "a test", "--yes"],
+        );
+        cluster.kill_supervisor(1);
+    };
+    let mut cluster = Cluster::start();
+    // A short pause could end before the status has shown its effect.
+    pause_and_die(&cluster, "1h");
     let primary = well(&cluster, &["primary", "group/busy.git"]);
     let node = &primary[..2];
     cluster.run(&["dev", "kill", node]);
@@ -202,11 +210,14 @@ fn a_pause_ends_by_itself_although_its_maker_is_dead() {
         let (_, said, _) = cluster.ask(&["status"]);
         said.contains("Automatic failover is paused") && said.contains("cannot be written")
     });
+
+    cluster.start_supervisor(1);
+    pause_and_die(&cluster, "5s");
     until("another node takes over", || {
         let (code, now, _) = cluster.ask(&["primary", "group/busy.git"]);
         code == 0 && !now.starts_with(node)
     });
     let left = well(&cluster, &["history"]);
-    assert!(left.contains("pause --for 10s"), "{left}");
+    assert!(left.contains("pause --for 5s"), "{left}");
     assert_eq!(cluster.interrupt(), Some(0));
 }
