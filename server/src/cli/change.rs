@@ -109,8 +109,11 @@ impl Change {
                 }
                 response = then(client, self.submit(client).await?).await?;
             }
-            let printed =
-                printer.answer(&response, |answer| (self.rows)(&answer.data), |answer, _| text(&answer.data))?;
+            let printed = printer.answer(
+                &response,
+                |answer| (self.rows)(&answer.data),
+                |answer, _| text(&answer.data, &self.how),
+            )?;
             Ok(Exit::well_if(!(is_made && self.fails_if_unfinished && printed.data.next.is_some())))
         })
     }
@@ -191,9 +194,10 @@ pub(crate) fn result(report: &OperationReport) -> Rows {
     Rows { header: vec!["RESULT", "BEFORE", "AFTER", "EPOCH"], rows: vec![cells.into()] }
 }
 
-pub(crate) fn text(report: &OperationReport) -> String {
+pub(crate) fn text(report: &OperationReport, how: &How) -> String {
     let lines = std::iter::once(&report.text).chain(&report.details).enumerate();
     let text = lines.map(|(line, text)| format!("{}{}\n", if line == 0 { "" } else { "  " }, plain(text)));
     let next = report.next.as_ref().map(|command| format!("Next: {}\n", plain(command)));
-    text.chain(next).collect()
+    let caveat = (how.dry_run && report.changes).then(|| "This is the plan; nothing was changed.\n".to_owned());
+    text.chain(next).chain(caveat).collect()
 }

@@ -73,7 +73,7 @@ impl Add {
                 report = upload(client, &request, directory).await?;
             }
             let rows = |answer: &Answer<OperationReport>| change::result(&answer.data);
-            printer.answer(&report, rows, |answer, _| change::text(&answer.data))?;
+            printer.answer(&report, rows, |answer, _| change::text(&answer.data, &self.how))?;
             Ok(Exit::Well)
         })
     }

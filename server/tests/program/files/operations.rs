@@ -170,6 +170,10 @@ fn a_directory_is_imported_before_its_program_starts_and_replaces_nothing() {
     assert_refused("odd: a socket");
     fs::remove_file(old.join("odd")).unwrap();
 
+    for command in [&add, "repo add main --reason=test"] {
+        let (code, said) = files.site.ask("s1", &format!("{command} --dry-run"));
+        assert!(code == 0 && said.contains("nothing was changed"), "{said}");
+    }
     files.site.change("s1", &add);
     files.until_well();
     files.put("sub/file", b", new").unwrap();
