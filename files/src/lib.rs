@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `front` | puts the parts together, and into a sidecar |
 //! | `tree`, `cut` | files and their operations; the batch of them that is one write of the engine |
+//! | `symlink` | which symbolic links are allowed |
 //! | `image` | the service that the engine replicates: a repository's files and request table on disk |
 //! | `view` | the file system that the program sees: the image, plus unconfirmed operations |
 //! | `program` | the program's processes, their mount, and the flush of their mappings |
@@ -17,7 +18,7 @@
 //! | `call` | a client's call on its way through the gate |
 //! | `run` | starts and ends the program of each repository that this node leads, and drives its gate |
 //!
-//! The package serves the binary `quorate`, and promises no stable interface. On other systems than Linux it has only the gate.
+//! The package serves the binary `quorate`, and promises no stable interface. On other systems than Linux it has only `gate` and `symlink`.
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, unreachable_pub, rustdoc::broken_intra_doc_links, clippy::unwrap_used, clippy::expect_used)]
@@ -40,6 +41,8 @@ mod placeholders;
 mod program;
 #[cfg(target_os = "linux")]
 mod run;
+#[doc(hidden)]
+pub mod symlink;
 #[cfg(target_os = "linux")]
 mod tree;
 #[cfg(target_os = "linux")]

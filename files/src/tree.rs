@@ -20,15 +20,6 @@ pub(crate) fn is_name(name: &[u8]) -> bool {
     !matches!(name, b"" | b"." | b"..") && name.len() <= NAME_BYTES_MAX && !name.contains(&b'/') && !name.contains(&0)
 }
 
-/// Whether a symbolic link cannot lead out of the tree, where nothing is replicated. Its directory is `depth` levels below the root.
-///
-/// `..` may only begin the target: after a name, which may be another link, its depth is unknown.
-pub(crate) fn stays_inside(depth: usize, target: &[u8]) -> bool {
-    let steps = target.split(|byte| *byte == b'/').filter(|step| !matches!(*step, b"" | b"."));
-    let ascents = steps.clone().take_while(|step| *step == b"..").count();
-    !target.starts_with(b"/") && ascents <= depth && steps.skip(ascents).all(|step| step != b"..")
-}
-
 /// Owners are not stored: all files belong to the program's user, which may differ between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Attributes {

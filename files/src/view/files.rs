@@ -2,8 +2,9 @@
 //! no directory is moved into itself, hard-linked, or replaced by a file.
 
 use super::changes::{Changes, Patch};
-use crate::tree::{
-    Attributes, Content, FILE_BYTES_MAX, INODES_MAX, Ino, Inode, NAME_BYTES_MAX, Operation, ROOT, Tree, stays_inside,
+use crate::{
+    symlink::stays_inside,
+    tree::{Attributes, Content, FILE_BYTES_MAX, INODES_MAX, Ino, Inode, NAME_BYTES_MAX, Operation, ROOT, Tree},
 };
 use bytes::Bytes;
 use fuser::{Errno, RenameFlags};

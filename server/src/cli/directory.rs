@@ -3,12 +3,13 @@
 use super::backup::CHUNK;
 use aws_lc_rs::digest::{Context, SHA256};
 use hyper::body::Bytes;
+use quorate_files::symlink::stays_inside;
 use std::{
     collections::{BTreeMap, HashMap},
     fs,
     io::{self, BufWriter, Write},
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
     time::SystemTime,
 };
 use tokio::sync::mpsc;
@@ -38,18 +39,11 @@ fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// After a name, `..` could leave through another link, so it may only stand at the beginning.
-fn stays_inside(link: &Path, target: &Path) -> bool {
-    let parts = target.components().filter(|part| *part != Component::CurDir);
-    let upward = parts.clone().take_while(|part| *part == Component::ParentDir).count();
-    upward < link.components().count() && parts.skip(upward).all(|part| matches!(part, Component::Normal(_)))
-}
-
 fn inspect(path: &Path, name: &Path) -> io::Result<fs::Metadata> {
     let metadata = fs::symlink_metadata(path)?;
     if metadata.is_symlink() {
         let target = fs::read_link(path)?;
-        if !stays_inside(name, &target) {
+        if !stays_inside(name.components().skip(1).count(), target.as_os_str().as_bytes()) {
             let why = format!(
                 "a link to {} is not allowed: it must be relative, and stay inside the directory",
                 target.display()
@@ -168,19 +162,6 @@ impl Write for Upload {
 mod tests {
     use super::*;
     use quorate_server::checksum::Checker;
-
-    #[test]
-    fn a_link_must_not_leave_the_directory() {
-        for (link, target, is_allowed) in [
-            ("a", "./b/c", true),
-            ("a/b", "../c", true),
-            ("a", "../c", false),
-            ("a", "/c", false),
-            ("a", "link-to-root/../c", false),
-        ] {
-            assert_eq!(stays_inside(link.as_ref(), target.as_ref()), is_allowed, "{link} -> {target}");
-        }
-    }
 
     #[test]
     fn a_directory_that_changes_during_the_upload_gets_no_checksum() {

@@ -8,7 +8,8 @@ use crate::{
         rows::HIDDEN,
         state::{Metadata, State},
     },
-    tree::{Attributes, Content, INODES_MAX, Ino, Inode, NAME_BYTES_MAX, Operation, ROOT, Tree, is_name, stays_inside},
+    symlink::stays_inside,
+    tree::{Attributes, Content, INODES_MAX, Ino, Inode, NAME_BYTES_MAX, Operation, ROOT, Tree, is_name},
 };
 use bytes::Bytes;
 use std::{
