@@ -22,7 +22,10 @@ const ORDERS: &[(&str, &[&str])] = &[
     ("router/src/call/", &["context", PARENT, "response", "create failing nodes progress record replay"]),
     ("router/src/library/", &["read write", "read_quorum reconcile", "attempt"]),
     ("router/src/sidecar/", &["routes", "paths", "takeovers"]),
-    ("files/src/", &["front", "call", "run", "program", "view", "image options", "cut placeholders", "gate tree"]),
+    (
+        "files/src/",
+        &["front", "call", "run", "program", "view", "image options", "cut placeholders", "gate symlink tree"],
+    ),
     (
         "server/src/",
         &[
