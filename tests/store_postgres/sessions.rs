@@ -24,16 +24,29 @@ async fn a_blocked_or_ended_worker_does_not_block_connections() {
             futures_util::future::join_all(all).await.into_iter().all(|found| found.is_ok())
         })
     };
+    // Lookups would share one statement, and leave connections unused.
+    let use_all = async move |store: &PostgresStore| {
+        futures_util::future::try_join_all((0..30).map(|_| store.primary_history(id, 1))).await.unwrap();
+    };
     // One worker opens all connections and ends.
-    assert!(lookups(store.clone(), Arc::clone(&target), 30).join().unwrap());
+    let opening = {
+        let store = store.clone();
+        worker(async move || {
+            let began = std::time::Instant::now();
+            while !format!("{store:?}").contains("size: 3") {
+                assert!(began.elapsed() < Duration::from_secs(60), "{store:?}");
+                use_all(&store).await;
+            }
+        })
+    };
+    opening.join().unwrap();
     // Another one uses all of them and then blocks its runtime.
     let (blocked, wait_blocked) = mpsc::channel();
     let (release, released) = mpsc::channel::<()>();
     let blocking = {
-        let (store, target) = (store.clone(), Arc::clone(&target));
+        let store = store.clone();
         worker(async move || {
-            let all = (0..30).map(|_| store.incumbent(&target));
-            assert!(futures_util::future::join_all(all).await.into_iter().all(|found| found.is_ok()));
+            use_all(&store).await;
             blocked.send(()).unwrap();
             released.recv().unwrap();
         })
@@ -109,21 +122,20 @@ async fn a_store_has_no_more_connections_than_it_is_allowed() {
         let (id, _) = fixture.create("r", Some("g1")).await;
         let named = format!("{}?application_name=counted", fixture.url);
         let store = PostgresStore::connect(&named, PostgresOptions { pool_size, ..PostgresOptions::default() }).await;
-        let (store, target, watcher) = (store.unwrap(), Target::Id(id), raw(&fixture.url).await);
+        let (store, watcher) = (store.unwrap(), raw(&fixture.url).await);
         let counted = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'counted' \
                        AND datname = current_database()";
-        // Lookups use all connections before the first heartbeat.
+        // Reads use all connections before the first heartbeat.
         let mut listener = None;
         for round in 0..30 {
-            let lookups = futures_util::future::join_all((0..20).map(|_| store.incumbent(&target)));
+            let reads = futures_util::future::try_join_all((0..20).map(|_| store.primary_history(id, 1)));
             let voting = futures_util::future::join_all((0..5).map(|_| async {
                 if round > 3 {
                     store.supervisor_heartbeat(&fixture.voter).await.unwrap();
                     store.health_facts().await.unwrap();
                 }
             }));
-            let (found, _) = tokio::join!(lookups, voting);
-            assert!(found.into_iter().all(|found| found.unwrap().is_some()));
+            tokio::join!(reads, voting).0.unwrap();
             // The server may still be closing a connection.
             until(&watcher, &format!("SELECT (({counted}) <= {most})::int::bigint"), 1).await;
             if round == 6 {
