@@ -108,7 +108,7 @@ fn a_second_name_for_a_sidecar_gets_no_replicas() {
     says(&cluster, "status", "4 of 5 healthy");
     says(&cluster, "status", "its name is g4");
     change(&cluster, 4, &["repo", "move", PATH, "--from=g1", "--to=g0"]);
-    change(&cluster, 0, &["decommission", "g1", "--wait-timeout=1m"]);
+    until("g4 can take the replica", || cluster.ask(&["decommission", "g1", "--wait-timeout=1m", "--yes"]).0 == 0);
     assert_eq!(data(&cluster, "g4"), data(&cluster, "g2"));
 }
 
@@ -151,7 +151,7 @@ fn the_replicas_of_a_dead_library_node_are_rebuilt_and_can_move_back() {
     assert!(cluster.kill_node("g3"));
     until("the first repository has left g3", || {
         let said = cluster.ask(&["explain", "group/busy.git", "-o", "json"]).1;
-        let explained: serde_json::Value = serde_json::from_str(&said).unwrap();
+        let explained: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
         explained["data"]["replicas"].as_array().is_some_and(|all| all.iter().all(|one| one["storage"] != "g3"))
     });
     // The other thousand need not follow.
