@@ -149,13 +149,14 @@ fn the_replicas_of_a_dead_library_node_are_rebuilt_and_can_move_back() {
     change(&cluster, 0, &["add-node", "g4", &address]);
     says(&cluster, "status", "4 of 4 healthy");
     assert!(cluster.kill_node("g3"));
-    until("the first repository has left g3", || {
-        let said = cluster.ask(&["explain", "group/busy.git", "-o", "json"]).1;
-        let explained: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
-        explained["data"]["replicas"].as_array().is_some_and(|all| all.iter().all(|one| one["storage"] != "g3"))
-    });
-    // The other thousand need not follow.
+    let each_row_of_g3 = |holds: fn(&str) -> bool| {
+        let said = cluster.ask(&["explain", "group/busy.git"]).1;
+        said.contains("\ng4 ") && said.lines().filter(|row| row.starts_with("g3 ")).all(holds)
+    };
+    until("the first repository is rebuilt", || each_row_of_g3(|row| row.contains("unassigned")));
+    // The other thousand need not follow. On a busy machine they delay the last step of this move.
     change(&cluster, 0, &["settings", "rebuild=false"]);
+    until("it has left g3", || each_row_of_g3(|_| false));
     dev(&cluster, "restart", "g3");
     says(&cluster, "status", "4 of 4 healthy");
     change(&cluster, 0, &["repo", "move", "group/busy.git", "--from=g1", "--to=g3", "--wait-timeout=2m"]);
