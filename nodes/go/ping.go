@@ -81,8 +81,10 @@ func (ps *peers) keepPinging(ctx context.Context, p *peer) {
 
 // ping tells whether a node responds. An error that comes from the node is a response: unlike one of the connection, it has metadata.
 func ping(ctx context.Context, conn *grpc.ClientConn) bool {
-	ctx, cancel := context.WithTimeout(ctx, silentSourceAfter)
+	// No deadline: the gRPC library of a hung node would report its expiry, which looks like a response.
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer time.AfterFunc(silentSourceAfter, cancel).Stop()
 	var header, trailer metadata.MD
 	_, err := fencepb.NewFenceClient(conn).Report(ctx, &fencepb.ReportRequest{}, grpc.WaitForReady(true), grpc.Header(&header), grpc.Trailer(&trailer))
 	return err == nil || len(header)+len(trailer) > 0
