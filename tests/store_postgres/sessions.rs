@@ -122,12 +122,13 @@ async fn a_store_has_no_more_connections_than_it_is_allowed() {
         let (id, _) = fixture.create("r", Some("g1")).await;
         let named = format!("{}?application_name=counted", fixture.url);
         let store = PostgresStore::connect(&named, PostgresOptions { pool_size, ..PostgresOptions::default() }).await;
-        let (store, watcher) = (store.unwrap(), raw(&fixture.url).await);
+        let (store, target, watcher) = (store.unwrap(), Target::Id(id), raw(&fixture.url).await);
         let counted = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'counted' \
                        AND datname = current_database()";
         // Reads use all connections before the first heartbeat.
         let mut listener = None;
         for round in 0..30 {
+            let lookups = futures_util::future::join_all((0..20).map(|_| store.incumbent(&target)));
             let reads = futures_util::future::try_join_all((0..20).map(|_| store.primary_history(id, 1)));
             let voting = futures_util::future::join_all((0..5).map(|_| async {
                 if round > 3 {
@@ -135,7 +136,9 @@ async fn a_store_has_no_more_connections_than_it_is_allowed() {
                     store.health_facts().await.unwrap();
                 }
             }));
-            tokio::join!(reads, voting).0.unwrap();
+            let (read, found, _) = tokio::join!(reads, lookups, voting);
+            read.unwrap();
+            assert!(found.into_iter().all(|found| found.unwrap().is_some()));
             // The server may still be closing a connection.
             until(&watcher, &format!("SELECT (({counted}) <= {most})::int::bigint"), 1).await;
             if round == 6 {
