@@ -2,7 +2,7 @@
 //! randomness, async, locks, logs or I/O.
 //!
 //! The current time and random seeds are arguments; effects are return values. A build without features proves that no
-//! runtime is needed. Clippy forbids clocks, hash maps and unchecked arithmetic here; `tests/tidy` checks the rest.
+//! runtime is needed. Clippy forbids clocks, hash maps and unchecked arithmetic here; `xtask/tests/tidy` checks the rest.
 //!
 //! The documentation shows only the types that programs meet elsewhere. The rules themselves are in the source:
 //!

@@ -49,6 +49,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
+    net::TcpSocket,
     runtime,
     sync::{oneshot, watch},
 };
@@ -84,6 +85,8 @@ pub struct StorageNode {
     address: SocketAddr,
     shared: Arc<Shared>,
     running: Mutex<Option<Running>>,
+    /// Keeps the kernel from giving the port to another test while the node is killed. Only Linux lets the server bind beside it.
+    _reservation: Option<TcpSocket>,
 }
 
 struct Running {
@@ -163,8 +166,10 @@ impl StorageNode {
         let state = State { health: Health::Serving, latency: Duration::ZERO, checks: 0, freeze: false, frozen: false };
         let watched = watch::Sender::new(Some(Health::Serving));
         let shared = Arc::new(Shared { state: Mutex::new(state), changed: Condvar::new(), watched, services, layer });
-        let (running, address) = serve(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), &shared);
-        Self { address, shared, running: Mutex::new(Some(running)) }
+        let (socket, address) = reserve_port().unwrap_or_else(|error| panic!("a storage node gets no port: {error}"));
+        let reservation = cfg!(target_os = "linux").then_some(socket);
+        let running = serve(address, &shared);
+        Self { address, shared, running: Mutex::new(Some(running)), _reservation: reservation }
     }
 
     /// The node's address, which a restart does not change.
@@ -237,8 +242,7 @@ impl StorageNode {
     /// Starts the node again on the same port, with the same health and response time. Kills it first if it runs.
     pub fn restart(&self) {
         self.kill();
-        let (running, _) = serve(self.address, &self.shared);
-        *self.running() = Some(running);
+        *self.running() = Some(serve(self.address, &self.shared));
     }
 
     fn running(&self) -> MutexGuard<'_, Option<Running>> {
@@ -252,12 +256,20 @@ impl Drop for StorageNode {
     }
 }
 
+/// Binds a free loopback port without listening on it.
+fn reserve_port() -> std::io::Result<(TcpSocket, SocketAddr)> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    let address = socket.local_addr()?;
+    Ok((socket, address))
+}
+
 /// Starts a server on its own thread. Returns after the port is bound, so that no later connection is refused.
-fn serve(address: SocketAddr, shared: &Arc<Shared>) -> (Running, SocketAddr) {
+fn serve(address: SocketAddr, shared: &Arc<Shared>) -> Running {
     let begin = || {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
-        let address = listener.local_addr()?;
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (kill, killed) = oneshot::channel();
         let (handle, service) = (runtime.handle().clone(), HealthServer::new(NodeHealthService(Arc::clone(shared))));
@@ -279,7 +291,7 @@ fn serve(address: SocketAddr, shared: &Arc<Shared>) -> (Running, SocketAddr) {
                 }
             });
         })?;
-        std::io::Result::Ok((Running { kill, runtime: handle, thread }, address))
+        std::io::Result::Ok(Running { kill, runtime: handle, thread })
     };
     match begin() {
         Ok(running) => running,

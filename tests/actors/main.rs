@@ -24,6 +24,7 @@ mod mocks;
 mod name_resolution;
 mod nodes;
 mod notifier;
+mod observability;
 mod outages;
 mod panics;
 mod placement;

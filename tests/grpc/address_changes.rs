@@ -13,6 +13,7 @@ use quorate::{
         grpc::{GrpcTransport, NodeChannel, Resolver},
     },
 };
+use quorate_test_support::clock;
 use std::{
     io,
     net::SocketAddr,
@@ -132,9 +133,7 @@ async fn a_resolver_that_hangs_delays_no_confirmation_and_is_a_local_problem() {
     let link = names.open();
     assert_eq!(check(&link, Via::Kept).await, Evidence::Serving);
     names.set(Named::Hangs);
-    let began = tokio::time::Instant::now();
-    assert_eq!(check(&link, Via::Fresh).await, Evidence::Serving);
-    assert!(began.elapsed() < TIMEOUT / 2, "{:?}", began.elapsed());
+    assert_eq!(clock::within(TIMEOUT / 2, check(&link, Via::Fresh)).await, Evidence::Serving);
     assert!(!link.probe.name_resolves(Duration::from_millis(50)).await);
     // Nothing is known about a node that was never reached.
     let unknown = names.open();

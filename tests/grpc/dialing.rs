@@ -9,6 +9,7 @@ use quorate::{
         settings::Profile,
     },
 };
+use quorate_test_support::allowances;
 use tonic_health::{
     ServingStatus,
     pb::{HealthCheckRequest, health_check_response::ServingStatus as Status, health_client::HealthClient},
@@ -23,7 +24,7 @@ async fn nodes_are_dialled_in_any_state() {
     let mut config = Config::new(Profile::Lan, format!("sqlite:{}", place.path().join("q.db").display()));
     config.name = Some("s1".parse().unwrap());
     // A busy machine answers late.
-    config.health.timeout = std::time::Duration::from_millis(900);
+    allowances::slow_probes(&mut config, std::time::Duration::from_millis(900));
     let node = |name: &str, address: String| NodeConfig::new(name.parse().unwrap(), address);
     let nodes = vec![
         node("serving", format!("tcp://{}", serving.1)),

@@ -13,9 +13,9 @@ use quorate::{
     },
     testing::wait,
 };
+use quorate_test_support::clock;
 use std::{sync::Arc, time::Duration};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::Instant;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Status, codec::CompressionEncoding, service::interceptor::InterceptedService, transport::Server};
 use tonic_health::ServingStatus;
@@ -48,7 +48,7 @@ async fn real_traffic_uses_the_links_connection() {
 
 #[tokio::test]
 async fn a_port_without_a_listener_refuses() {
-    let free = std::net::TcpListener::bind(loopback()).unwrap().local_addr().unwrap();
+    let free = loopback();
     assert_eq!(both(&format!("tcp://{free}")).await, Evidence::Hard(Hard::Refused));
     assert_eq!(both(&format!("dns:localhost:{}", free.port())).await, Evidence::Hard(Hard::Refused));
 }
@@ -108,7 +108,7 @@ async fn the_reported_status_of_a_node_is_the_evidence() {
     assert_eq!(both(&address).await, Evidence::Hard(Hard::ServiceUnknown));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_accepts_and_never_answers_times_out() {
     let (_task, address) = raw(|stream| async move {
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -117,11 +117,8 @@ async fn a_server_that_accepts_and_never_answers_times_out() {
     .await;
     let link = open(&format!("tcp://{address}"));
     for via in [Via::Kept, Via::Fresh] {
-        let started = Instant::now();
-        let evidence = link.probe.check(via, Duration::from_millis(150)).await;
+        let evidence = clock::ends_after(TIMEOUT, link.probe.check(via, TIMEOUT)).await;
         assert_eq!(evidence, Evidence::Soft(Soft::Timeout));
-        let took = started.elapsed();
-        assert!(took >= Duration::from_millis(150) && took < Duration::from_secs(1), "{took:?}");
     }
 }
 
@@ -179,12 +176,10 @@ async fn a_graceful_goaway_does_not_mark_the_node_as_down() {
 #[tokio::test]
 async fn opening_never_waits_and_a_probe_ends_within_its_timeout() {
     let (address, _queue) = hanging().await;
-    let started = Instant::now();
     let link = open(&format!("tcp://{address}"));
-    assert!(started.elapsed() < TIMEOUT);
-    let started = Instant::now();
-    let evidence = link.probe.check(Via::Kept, Duration::from_millis(200)).await;
-    assert!(started.elapsed() < TIMEOUT, "{:?}", started.elapsed());
+    tokio::time::pause();
+    let timeout = Duration::from_millis(200);
+    let evidence = clock::ends_after(timeout, link.probe.check(Via::Kept, timeout)).await;
     assert_ne!(evidence, Evidence::Serving);
 }
 

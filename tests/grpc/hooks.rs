@@ -17,6 +17,7 @@ use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
+use tokio::time::Instant;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{
     Code, Request, Status, metadata::MetadataMap, service::interceptor::InterceptedService, transport::Server,
@@ -58,7 +59,16 @@ fn said(metadata: &MetadataMap, key: &str) -> String {
 
 /// A hook that records all its calls.
 #[derive(Default)]
-struct Diary(Mutex<Vec<(String, Option<Code>)>>, Mutex<Vec<Call>>);
+struct Diary(Mutex<Vec<(String, Option<Code>)>>, Mutex<Vec<Call>>, Began);
+
+/// When a diary was made, which is before each of its calls.
+struct Began(Instant);
+
+impl Default for Began {
+    fn default() -> Self {
+        Self(Instant::now())
+    }
+}
 
 impl CallHook for Diary {
     fn starting(&self, call: &Call, _: &mut MetadataMap) -> Result<(), Status> {
@@ -67,7 +77,7 @@ impl CallHook for Diary {
         Ok(())
     }
     fn ended(&self, call: &Call, code: Code, took: Duration) {
-        assert!(took < TIMEOUT, "{took:?}");
+        assert!(took <= self.2.0.elapsed(), "{took:?}");
         self.0.lock().unwrap().push((call.method.clone(), Some(code)));
     }
 }
@@ -109,7 +119,7 @@ async fn a_hook_sees_each_call_begin_and_end_once_with_its_code() {
     assert_eq!(diary.take(), [None, Some(Code::Cancelled)]);
 
     // An unreachable node.
-    let nobody = std::net::TcpListener::bind(loopback()).unwrap().local_addr().unwrap();
+    let nobody = loopback();
     let error =
         HealthClient::new(connection(&transport, nobody)).check(HealthCheckRequest::default()).await.unwrap_err();
     assert_eq!((error.code(), diary.take()), (Code::Unavailable, vec![None, Some(Code::Unavailable)]));

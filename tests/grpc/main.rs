@@ -3,11 +3,12 @@
 
 mod address_changes;
 mod auth;
+mod backchannel;
 mod credentials;
-#[cfg(feature = "sqlite")]
 mod dialing;
 mod evidence;
 mod fence;
+mod fencing;
 mod graceful_shutdown;
 mod health_streams;
 mod hooks;
@@ -18,14 +19,11 @@ mod packets;
 mod ping;
 mod reconnecting;
 mod relay;
-#[allow(dead_code, reason = "its drills are for SQL stores")]
-#[path = "../support/restored.rs"]
-mod restored;
 mod round_robin;
 mod storage_node;
-#[path = "../support/subscriber.rs"]
-mod subscriber;
+mod stored_node;
 mod tls;
 mod traffic;
-#[cfg(feature = "sqlite")]
 mod unhealthy_nodes;
+
+use quorate_test_support::{restored, subscriber};

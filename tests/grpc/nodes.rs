@@ -7,6 +7,7 @@ use quorate::{
         grpc::{GrpcTransport, NodeChannel},
     },
 };
+pub(crate) use quorate_test_support::ports::reserve as loopback;
 use std::{future::Future, net::SocketAddr, path::Path, time::Duration};
 use tokio::{
     net::{TcpListener, UnixListener},
@@ -94,7 +95,7 @@ where
 /// A port of this machine that answers no attempt to connect: its queue is full. Keep the value.
 pub(crate) async fn hanging() -> (SocketAddr, impl Sized) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind(loopback()).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let listener = socket.listen(0).unwrap();
     let address = listener.local_addr().unwrap();
     let mut queued = Vec::new();
@@ -104,10 +105,6 @@ pub(crate) async fn hanging() -> (SocketAddr, impl Sized) {
         queued.push(connected.unwrap());
     }
     (address, (listener, queued))
-}
-
-pub(crate) fn loopback() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
 pub(crate) fn open(address: &str) -> Link<NodeChannel> {

@@ -18,6 +18,7 @@ use quorate::{
         },
     },
 };
+use quorate_test_support::clock;
 use std::{
     convert::Infallible,
     path::Path,
@@ -255,15 +256,16 @@ async fn a_node_that_never_answers_delays_neither_the_ping_nor_other_nodes() {
         drop(stream);
     })
     .await;
-    let (_node, well) = Node::tcp(loopback());
+    let well = loopback();
+    let incoming = tonic::transport::server::TcpIncoming::bind(well).unwrap().with_nodelay(Some(true));
+    tokio::spawn(Server::builder().serve_with_incoming(tonic_health::server::health_reporter().1, incoming));
     let (silent, well) = (format!("tcp://{silent}"), format!("tcp://{well}"));
     let config = config(&[("default", &[("a", &silent, None), ("b", &well, None)])]);
     let transport = GrpcTransport::new(DialOptions::default()).unwrap();
     let options = PingOptions { timeout: Duration::from_millis(500), ..PingOptions::default() };
-    let reports = ping_with(&transport, &config, options).await;
+    let reports = clock::within(options.timeout * 4, ping_with(&transport, &config, options)).await;
     for report in reports {
         assert_eq!(report.is_ok(), report.address == well, "{report:?}");
-        assert!(report.took < Duration::from_secs(5), "{:?}", report.took);
         if report.address == silent {
             let problems = &report.problems;
             assert!(

@@ -1,18 +1,19 @@
 //! A node that returns is detected within a second, however long it was away.
 
-use crate::nodes::{Node, check, loopback, open, open_with, raw};
+use crate::nodes::{Node, TIMEOUT, check, loopback, open, open_with, raw};
 use quorate::{
     rules::health::{
         evidence::{Evidence, Soft},
         prober::Via,
     },
+    testing::wait,
     transport::{DialOptions, Link, grpc::NodeChannel},
 };
+use quorate_test_support::clock;
 use std::{
     sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
-use tokio::time::Instant;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 #[tokio::test]
@@ -21,18 +22,14 @@ async fn a_node_that_returns_answers_within_a_second() {
     let link = open(&format!("tcp://{address}"));
     assert_eq!(check(&link, Via::Kept).await, Evidence::Serving);
     node.kill();
-    // Long enough for a growing pause to show: the pause that begins after three seconds would last three more.
-    let away = Instant::now();
-    while away.elapsed() < Duration::from_secs(4) {
-        let _ = link.probe.check(Via::Kept, Duration::from_millis(300)).await;
-        tokio::time::sleep(Duration::from_millis(20)).await;
+    wait::until("its port is closed", TIMEOUT, || std::net::TcpStream::connect(address).is_err()).await;
+    // Long enough for an unbounded backoff to show.
+    for _ in 0..200 {
+        let _ = check(&link, Via::Kept).await;
+        clock::skip(Duration::from_millis(20)).await;
     }
     let (_node, _) = Node::tcp(address);
-    let back = Instant::now();
-    while link.probe.check(Via::Kept, Duration::from_millis(300)).await != Evidence::Serving {
-        assert!(back.elapsed() < Duration::from_secs(1), "the node was not detected again");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    assert_eq!(clock::at_once(check(&link, Via::Kept)).await, Evidence::Serving);
 }
 
 #[tokio::test]
@@ -73,16 +70,15 @@ async fn revolving_door() -> (std::net::SocketAddr, std::sync::Arc<AtomicU32>) {
     (address, connections)
 }
 
-/// Makes calls without a pause for half a second. Returns their number.
+/// Makes a call every 10 ms for half a second, on a clock that stands still. Returns their number.
 async fn call_busily(link: &Link<NodeChannel>) -> u32 {
-    let (started, mut calls) = (Instant::now(), 0);
-    while started.elapsed() < Duration::from_millis(500) {
+    const CALLS: u32 = 50;
+    for _ in 0..CALLS {
         let mut client = HealthClient::new(link.connection.borrow().clone());
         client.check(HealthCheckRequest::default()).await.unwrap_err();
-        calls += 1;
-        tokio::task::yield_now().await;
+        tokio::time::advance(Duration::from_millis(10)).await;
     }
-    calls
+    CALLS
 }
 
 #[tokio::test]
@@ -91,7 +87,7 @@ async fn a_busy_caller_causes_few_connection_attempts_to_a_dead_node() {
         let (address, connections) = revolving_door().await;
         let options = DialOptions { reconnect_pause_max: max, ..DialOptions::default() };
         let link = open_with(&format!("tcp://{address}"), options);
-        let calls = call_busily(&link).await;
+        let calls = clock::at_once(call_busily(&link)).await;
         let connections = connections.load(Ordering::SeqCst);
         // Pauses of 50, 100, 200 and 400 ms allow four attempts in half a second.
         assert_eq!(connections <= 4, bounded, "{connections} connections for {calls} calls");
@@ -101,17 +97,20 @@ async fn a_busy_caller_causes_few_connection_attempts_to_a_dead_node() {
 
 #[tokio::test]
 async fn a_pause_of_real_traffic_does_not_delay_the_detection_of_a_returned_node() {
-    let address = std::net::TcpListener::bind(loopback()).unwrap().local_addr().unwrap();
+    let address = loopback();
     let options = DialOptions { reconnect_pause_max: Duration::from_secs(60), ..DialOptions::default() };
     let link = open_with(&format!("tcp://{address}"), options);
-    // After this the next pause is longer than the test.
-    call_busily(&link).await;
-    for _ in 0..8 {
-        assert_ne!(check(&link, Via::Kept).await, Evidence::Serving);
-    }
-    let (_node, _) = Node::tcp(address);
-    let mut client = HealthClient::new(link.connection.borrow().clone());
-    client.check(HealthCheckRequest::default()).await.unwrap_err();
-    assert_eq!(check(&link, Via::Kept).await, Evidence::Serving);
-    client.check(HealthCheckRequest::default()).await.unwrap();
+    clock::at_once(async {
+        // After this the next pause is longer than the test.
+        call_busily(&link).await;
+        for _ in 0..8 {
+            assert_ne!(check(&link, Via::Kept).await, Evidence::Serving);
+        }
+        let (_node, _) = Node::tcp(address);
+        let mut client = HealthClient::new(link.connection.borrow().clone());
+        client.check(HealthCheckRequest::default()).await.unwrap_err();
+        assert_eq!(check(&link, Via::Kept).await, Evidence::Serving);
+        client.check(HealthCheckRequest::default()).await.unwrap();
+    })
+    .await;
 }

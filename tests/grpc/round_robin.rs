@@ -13,8 +13,8 @@ use quorate::{
         grpc::{GrpcTransport, NodeChannel, Resolver},
     },
 };
+use quorate_test_support::clock;
 use std::{
-    collections::BTreeSet,
     io,
     net::SocketAddr,
     sync::{
@@ -156,11 +156,9 @@ async fn a_machine_that_hangs_while_connecting_delays_no_call() {
     let (address, _queue) = hanging().await;
     names.answer(&[address, machine.address]);
     let link = open(&names, DialOptions { connect_timeout: Duration::from_secs(30), ..DialOptions::default() });
-    let started = std::time::Instant::now();
     for _ in 0..5 {
-        call(&link).await.unwrap();
+        clock::at_once(call(&link)).await.unwrap();
     }
-    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
 }
 
 #[tokio::test]
@@ -198,11 +196,7 @@ async fn when_every_machine_refuses_the_node_is_down_but_an_unresolved_name_is_a
     for via in [Via::Kept, Via::Fresh] {
         assert_eq!(link.probe.check(via, TIMEOUT).await, Evidence::Ours(LocalFault::NameResolution), "{via:?}");
     }
-    let free: BTreeSet<SocketAddr> = {
-        let listeners = [(); 2].map(|()| std::net::TcpListener::bind(loopback()).unwrap());
-        listeners.iter().map(|listener| listener.local_addr().unwrap()).collect()
-    };
-    let free: Vec<SocketAddr> = free.into_iter().collect();
+    let free = [loopback(), loopback()];
     names.answer(&free);
     for via in [Via::Kept, Via::Fresh] {
         assert_eq!(link.probe.check(via, TIMEOUT).await, Evidence::Hard(Hard::Refused), "{via:?}");

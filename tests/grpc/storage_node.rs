@@ -88,3 +88,13 @@ async fn a_frozen_storage_node_can_be_killed_and_a_dropped_one_is_gone() {
     drop(node);
     assert_eq!(check(&open(&address), Via::Fresh).await, Evidence::Hard(Hard::Refused));
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_killed_storage_node_keeps_its_port() {
+    let node = StorageNode::start();
+    let address = node.address().to_string().replace("tcp://", "").parse().unwrap();
+    node.kill();
+    let taken = tokio::net::TcpSocket::new_v4().unwrap().bind(address);
+    assert_eq!(taken.unwrap_err().kind(), std::io::ErrorKind::AddrInUse);
+}

@@ -10,6 +10,7 @@ use quorate::{
         grpc::{GrpcTransport, NodeChannel, TrackErrors},
     },
 };
+use quorate_test_support::allowances;
 use std::{
     collections::VecDeque,
     convert::Infallible,
@@ -262,7 +263,6 @@ async fn a_custom_classifier_replaces_the_default() {
 }
 
 /// The complete path: a client's calls over the connection of a running supervisor.
-#[cfg(feature = "sqlite")]
 #[actix::test]
 async fn a_node_with_failing_writes_goes_down_and_returns_although_every_probe_succeeds() {
     use quorate::{
@@ -273,7 +273,7 @@ async fn a_node_with_failing_writes_goes_down_and_returns_although_every_probe_s
     let mut config = Config::new(Profile::Lan, format!("sqlite:{}", place.path().join("q.db").display()));
     config.name = Some("s1".parse().unwrap());
     // A busy machine answers late.
-    config.health.timeout = Duration::from_millis(900);
+    allowances::slow_probes(&mut config, Duration::from_millis(900));
     let (window, cool_down) = (Duration::from_secs(60), Duration::from_secs(1));
     config.health.errors = Some(ErrorLimits { window, reads: 100, writes: 3, cool_down });
     let node = NodeId::new("v".parse().unwrap(), "g1".parse().unwrap());

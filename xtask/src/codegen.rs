@@ -105,3 +105,11 @@ impl Drop for Scratch {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn generated_code_is_up_to_date() {
+        assert!(super::run(true).unwrap());
+    }
+}

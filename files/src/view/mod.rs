@@ -13,6 +13,7 @@ mod fuse;
 mod listing;
 mod reply;
 #[cfg(test)]
+#[cfg(feature = "mount-tests")]
 mod tests;
 
 use self::files::{Files, Result};

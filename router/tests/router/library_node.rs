@@ -10,6 +10,7 @@ use quorate::{
     transport::grpc::BytesCodec,
 };
 use quorate_router::RouterOptions;
+use quorate_test_support::allowances;
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 use tokio::{net::TcpListener, sync::watch};
 use tonic::{
@@ -77,7 +78,7 @@ impl World<LibraryNode> {
         let nodes = NAMES.map(|name| LibraryNode::start(name, &token));
         let addresses = nodes.each_ref().map(|node| format!("tcp://{}", node.address));
         let configure = |config: &mut Config| {
-            config.health.timeout = Duration::from_millis(900);
+            allowances::slow_probes(config, Duration::from_millis(900));
             let token = Some(token).filter(|token| !token.expose().is_empty());
             config.virtual_storages[0].nodes.iter_mut().for_each(|node| node.token.clone_from(&token));
         };

@@ -33,6 +33,7 @@ use quorate::{
     },
 };
 use quorate_router::{Router, RouterOptions};
+use quorate_test_support::allowances;
 use std::{
     collections::BTreeSet,
     sync::{
@@ -100,8 +101,7 @@ impl<N> World<N> {
         let mut config = Config::new(Profile::Lan, "sqlite:unused");
         config.name = Some("s1".parse().unwrap());
         config.heartbeat = Duration::from_millis(200);
-        // The nodes run in this process, and other tests beside them.
-        config.health.timeout = Duration::from_millis(500);
+        allowances::slow_probes(&mut config, Duration::from_millis(500));
         config.virtual_storages = cluster::at(NAMES.into_iter().zip(addresses));
         configure(&mut config);
         let transport = GrpcTransport::new(DialOptions::default()).unwrap();

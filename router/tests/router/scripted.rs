@@ -9,6 +9,7 @@ use hyper::{body::Incoming, client::conn::http2::SendRequest, server::conn::http
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate::{Config, testing::wait};
 use quorate_router::RouterOptions;
+use quorate_test_support::allowances;
 use std::{
     convert::Infallible,
     sync::{Arc, Mutex},
@@ -92,7 +93,7 @@ impl World<ScriptedNode> {
             ScriptedNode::start(TcpListener::from_std(listener).unwrap(), Arc::clone(&script))
         });
         let configure = |config: &mut Config| {
-            config.health.timeout = Duration::from_millis(900);
+            allowances::slow_probes(config, Duration::from_millis(900));
             configure(config);
         };
         World::of(nodes, addresses, configure, change).await

@@ -3,8 +3,9 @@
 use crate::{
     RETRY,
     cluster::{Cluster, Habits, request, text, until},
-    damage::{files_below, reports, stop},
+    damage::files_below,
     imports,
+    node::{reports, stop},
 };
 use quorate::rules::sidecar::{Claim, Command, Condition};
 use quorate_sidecar::{Error, ServiceLife, protocol::Refusal};

@@ -1,7 +1,6 @@
 //! Damage to a node's files. The responses are empty, so no comparison of them repairs a write that was applied twice.
 
 use super::*;
-use quorate::rules::sidecar::Condition;
 use std::{
     fs,
     io::Read as _,
@@ -40,18 +39,6 @@ pub fn files_below(path: &Path) -> Vec<PathBuf> {
     let mut files: Vec<_> = children.flat_map(|child| files_below(&child.unwrap().path())).collect();
     files.sort();
     files
-}
-
-/// Returns when the engine has closed its files.
-pub async fn stop(cluster: &Cluster, node: usize) {
-    cluster.kill(node);
-    let lock = fs::File::open(cluster.nodes[node].directory.path().join("log.end")).unwrap();
-    until("the log is closed", async || lock.try_lock().is_ok()).await;
-}
-
-pub fn reports(cluster: &Cluster, node: usize, text: &str) -> bool {
-    let (findings, _) = cluster.engine(node).findings();
-    findings.iter().any(|found| matches!(&found.condition, Condition::Failing(why) if why.contains(text)))
 }
 
 async fn push(cluster: &Cluster, id: u128, line: &str) {
@@ -141,5 +128,23 @@ async fn a_write_whose_stored_response_is_unreadable_is_not_executed_again_not_e
         cluster.elect("a", &cluster.nodes[2].name);
         assert!(matches!(write().await, Err(Error::Refused(Refusal::OutcomeUnknown))), "{damage:?}");
         assert_eq!(cluster.read("a").await, "first,once");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_node_keeps_the_body_or_the_metadata_of_a_rejected_write() {
+    let cluster = cluster().await;
+    for (id, times) in [(1, 1), (2, 20_000), (2, 20_000)] {
+        let mut rejected = request("Refuse", "a", text(&"unwanted".repeat(times)));
+        rejected.headers_mut().insert("authorization", "unwanted".parse().unwrap());
+        assert_eq!(cluster.attempt(id, None, rejected).await.unwrap().0, 9);
+    }
+    for node in &cluster.nodes {
+        assert!(files_below(&node.directory.path().join("bodies")).is_empty());
+        let mut journal = vec![0; 100_000];
+        let mut file = fs::File::open(node.directory.path().join("log/0.jnl")).unwrap();
+        file.read_exact(&mut journal).unwrap();
+        let journal = String::from_utf8_lossy(&journal);
+        assert!(journal.contains("/t.List/Refuse") && !journal.contains("unwanted"));
     }
 }

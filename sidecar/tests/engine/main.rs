@@ -5,10 +5,11 @@ mod backups;
 mod cluster;
 mod commands;
 mod damage;
-mod disks;
 mod failovers;
 mod metadata;
+mod node;
 mod recorded;
+mod recorded_v2;
 mod retries;
 mod services;
 mod upstream;
@@ -19,6 +20,7 @@ use cluster::{Cluster, LIMIT, Node, request, text, until, upload};
 use futures_util::{future::join_all, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use node::{reports, stop};
 use quorate::rules::sidecar::{Command, WHOLE_KEY};
 use quorate_sidecar::{
     Body, Error,

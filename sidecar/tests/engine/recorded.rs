@@ -17,12 +17,20 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, DuplexStream};
 
 const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored");
 
-fn store(name: &str, bytes: &[u8]) {
+pub(crate) fn store(name: &str, bytes: &[u8]) {
     if let Ok(release) = std::env::var("STORE_RELEASE") {
         let directory = PathBuf::from_iter([STORED, &release, "wire"]);
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join(name), bytes).unwrap();
     }
+}
+
+/// The text of this file in each release that has it.
+pub(crate) fn lines_of_releases(name: &str) -> Vec<String> {
+    let files = fs::read_dir(STORED).unwrap().map(|release| release.unwrap().path().join("wire").join(name));
+    let recorded: Vec<String> = files.filter_map(|file| fs::read_to_string(file).ok()).collect();
+    assert!(!recorded.is_empty());
+    recorded
 }
 
 /// The bytes of one stream, as its opener sees them.
@@ -170,10 +178,7 @@ async fn the_recorded_history_has_every_kind_of_message() {
 fn assert_releases_agree<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, samples: &[T]) {
     let lines: String = samples.iter().map(|sample| serde_json::to_string(sample).unwrap() + "\n").collect();
     store(name, lines.as_bytes());
-    let files = fs::read_dir(STORED).unwrap().map(|release| release.unwrap().path().join("wire").join(name));
-    let recorded: Vec<String> = files.filter_map(|file| fs::read_to_string(file).ok()).collect();
-    assert!(!recorded.is_empty());
-    for (number, line) in recorded.iter().flat_map(|text| text.lines().enumerate()) {
+    for (number, line) in lines_of_releases(name).iter().flat_map(|text| text.lines().enumerate()) {
         assert_eq!(serde_json::from_str::<T>(line).unwrap(), samples[number]);
         assert_eq!(serde_json::to_string(&samples[number]).unwrap(), line);
     }

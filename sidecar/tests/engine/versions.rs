@@ -1,6 +1,6 @@
 //! The handshake and the checksums between engines. The test takes the place of `g2`, or of the network in front of it.
 
-use super::{damage::reports, *};
+use super::*;
 use ciborium::{Value, cbor};
 use quorate_sidecar::protocol::Message;
 use serde::de::DeserializeOwned;

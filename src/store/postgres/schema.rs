@@ -1,5 +1,5 @@
 //! The tables that the store queries with the DSL; only functions and handwritten SQL use the others.
-//! `tests/conformance/schema.rs` compares them with the migrations.
+//! `tests/postgres/tests/conformance/schema.rs` compares them with the migrations.
 
 #[derive(diesel::query_builder::QueryId, diesel::sql_types::SqlType)]
 #[diesel(postgres_type(name = "xid8", schema = "pg_catalog"))]

@@ -24,7 +24,7 @@ use std::{
 
 #[test]
 fn a_listing_has_each_lasting_entry_once_while_others_come_and_go() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     let names: Vec<_> = (0..1000).map(|number| format!("{number:0200}")).collect();
     for name in &names {
         fs::create_dir(run.path(name)).unwrap();
@@ -42,7 +42,7 @@ fn a_listing_has_each_lasting_entry_once_while_others_come_and_go() {
 
 #[test]
 fn a_file_that_is_replaced_between_its_lookup_and_its_opening_can_be_read() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     fs::write(run.path("file"), "old").unwrap();
     fs::write(run.path("draft"), "new").unwrap();
     let found = system::open(run.path("file"), OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).unwrap();
@@ -53,7 +53,7 @@ fn a_file_that_is_replaced_between_its_lookup_and_its_opening_can_be_read() {
 
 #[test]
 fn direct_io_works_up_to_the_end_of_the_largest_file() {
-    let Some(mut run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let mut run = Run::on_empty_image(Fsync::Defer);
     let mut options = File::options();
     options.read(true).write(true).create(true).custom_flags(OFlags::DIRECT.bits() as i32);
     options.open(run.path("file")).unwrap().write_all_at(b"end", FILE_BYTES_MAX - 3).unwrap();
@@ -68,7 +68,7 @@ fn direct_io_works_up_to_the_end_of_the_largest_file() {
 
 #[test]
 fn a_refused_call_names_its_operation_and_file_and_changes_nothing() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     fs::create_dir_all(run.path("a/b")).unwrap();
     fs::create_dir(run.path("c")).unwrap();
     system::symlink("../../c", run.path("a/b/link")).unwrap();
@@ -114,7 +114,7 @@ fn no_file_is_created_beyond_the_limit() {
 
 #[test]
 fn locks_and_statfs_work_and_probes_are_not_reported() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     let [first, second] = [(); 2].map(|()| File::create(run.path("lock")).unwrap());
     system::flock(&first, FlockOperation::NonBlockingLockExclusive).unwrap();
     assert_eq!(system::flock(&second, FlockOperation::NonBlockingLockExclusive), Err(Errno::WOULDBLOCK));
@@ -139,7 +139,7 @@ os._exit(0)""#;
         git -C b fsck --strict
         python3 -c "import sqlite3
 print(*sqlite3.connect('db').execute('select count(*), integrity_check from t, pragma_integrity_check'))""#;
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     // Inherited variables such as `GIT_DIR` would lead git to another repository.
     let path = std::env::var_os("PATH").unwrap();
     let run = run.survive(Command::new("sh").args(["-ec", WRITE]).env_clear().env("PATH", &path));

@@ -38,7 +38,7 @@ fn fill(run: &Run) -> JoinHandle<io::Result<()>> {
 
 #[test]
 fn only_cuts_change_the_image_and_fsync_does_not_wait_for_one() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     assert!(run.view.began_empty());
     fs::write(run.path("file"), "confirmed").unwrap();
     run.cut();
@@ -54,7 +54,7 @@ fn only_cuts_change_the_image_and_fsync_does_not_wait_for_one() {
 
 #[test]
 fn a_cut_omits_temporary_files_and_overwritten_data_and_joins_adjacent_writes() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     fs::write(run.path("journal"), "temporary").unwrap();
     let ino = fs::metadata(run.path("journal")).unwrap().ino();
     fs::remove_file(run.path("journal")).unwrap();
@@ -70,7 +70,7 @@ fn a_cut_omits_temporary_files_and_overwritten_data_and_joins_adjacent_writes() 
 
 #[test]
 fn with_fsync_wait_each_kind_of_sync_forces_a_cut_and_waits_for_it() {
-    let Some(run) = Run::on_empty_image(Fsync::Wait) else { return };
+    let run = Run::on_empty_image(Fsync::Wait);
     let syncs: [fn(PathBuf) -> io::Result<()>; 3] = [
         |path| File::create(path)?.sync_data(),
         |path| File::options().write(true).custom_flags(OFlags::SYNC.bits() as i32).open(path)?.write_all(b"data"),
@@ -96,7 +96,7 @@ fn with_fsync_wait_each_kind_of_sync_forces_a_cut_and_waits_for_it() {
 
 #[test]
 fn an_fsync_waits_for_the_cut_in_flight_and_fails_if_the_view_is_closed() {
-    let Some(run) = Run::on_empty_image(Fsync::Wait) else { return };
+    let run = Run::on_empty_image(Fsync::Wait);
     let file = File::create(run.path("file")).unwrap();
     run.view.take();
     let program = thread::spawn(move || rustix::fs::fsync(file));
@@ -107,7 +107,7 @@ fn an_fsync_waits_for_the_cut_in_flight_and_fails_if_the_view_is_closed() {
 
 #[test]
 fn at_the_limit_changes_wait_for_a_confirmation_and_reads_go_on() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     fs::write(run.path("small"), "data").unwrap();
     let writer = fill(&run);
     assert_eq!(pending(&run), Pending::Forced);
@@ -127,7 +127,7 @@ fn at_the_limit_changes_wait_for_a_confirmation_and_reads_go_on() {
 
 #[test]
 fn metadata_counts_toward_the_limit() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     fs::write(run.path("large"), vec![1; UNCONFIRMED_BYTES_MAX - (256 << 10)]).unwrap();
     assert_eq!(pending(&run), Pending::Operations);
     assert!((0..1000).any(|name| {
@@ -138,7 +138,7 @@ fn metadata_counts_toward_the_limit() {
 
 #[test]
 fn closing_fails_waiting_and_later_changes() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     let writer = fill(&run);
     run.view.close();
     assert_eq!(Errno::from_io_error(&writer.join().unwrap().unwrap_err()), Some(Errno::IO));
@@ -147,7 +147,7 @@ fn closing_fails_waiting_and_later_changes() {
 
 #[test]
 fn a_read_fails_after_another_run_has_opened() {
-    let Some(run) = Run::on_empty_image(Fsync::Defer) else { return };
+    let run = Run::on_empty_image(Fsync::Defer);
     File::create(run.path("file")).unwrap().set_len(1).unwrap();
     run.cut();
     super::apply(&run.images, !run.id, 0, Vec::new()).unwrap();
@@ -162,7 +162,7 @@ os.rename('file', 'moved')
 while os.write(1, b'.') and (data := os.read(0, 1)):
     pages[:] = data";
     for fsync in [Fsync::Defer, Fsync::Wait] {
-        let Some(run) = Run::on_empty_image(fsync) else { return };
+        let run = Run::on_empty_image(fsync);
         run.view.exempt(rustix::thread::gettid().as_raw_pid() as u32);
         fs::write(run.path("file"), "-").unwrap();
         let ino = fs::metadata(run.path("file")).unwrap().ino();

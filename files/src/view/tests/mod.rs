@@ -29,14 +29,6 @@ const REPOSITORY: &str = "main";
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
-fn or_skip<T>(needed: &str, result: io::Result<T>) -> Option<T> {
-    if let Err(error) = &result {
-        assert!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "needs {needed}: {error}");
-        eprintln!("skipped, needs {needed}: {error}");
-    }
-    result.ok()
-}
-
 #[track_caller]
 fn until(mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
@@ -96,34 +88,34 @@ struct Run {
 }
 
 impl Run {
-    fn on_empty_image(fsync: Fsync) -> Option<Self> {
+    fn on_empty_image(fsync: Fsync) -> Self {
         let disk = tempdir().unwrap();
-        let run = Self::open(disk.path(), fsync)?;
-        Some(Self { disk: Some(disk), ..run })
+        let run = Self::open(disk.path(), fsync);
+        Self { disk: Some(disk), ..run }
     }
 
-    fn open(disk: &Path, fsync: Fsync) -> Option<Self> {
+    fn open(disk: &Path, fsync: Fsync) -> Self {
         Self::start(Images::open(&disk.join("images")).unwrap(), fsync)
     }
 
-    fn start(images: Arc<Images>, fsync: Fsync) -> Option<Self> {
+    fn start(images: Arc<Images>, fsync: Fsync) -> Self {
         let id = fastrand::u64(..);
         apply(&images, id, 0, Vec::new()).unwrap();
         let view = View::open(images.reader(REPOSITORY, id).unwrap(), fsync).unwrap();
 
-        let device = or_skip("FUSE", File::options().read(true).write(true).open("/dev/fuse"))?;
+        let device = File::options().read(true).write(true).open("/dev/fuse").expect("this test needs FUSE");
         let options = CString::new(format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd())).unwrap();
         let point = MountPoint::new();
-        or_skip("root", mount("view", point.path(), "fuse", MountFlags::NOATIME, &*options).map_err(Into::into))?;
+        mount("view", point.path(), "fuse", MountFlags::NOATIME, &*options).expect("this test needs root");
         let session =
             Session::from_fd(view.filesystem(0, 0), device.into(), SessionACL::All, Config::default()).unwrap();
         thread::spawn(|| session.run());
-        Some(Self { mount: point, view, images, id, sequence: 1.into(), disk: None })
+        Self { mount: point, view, images, id, sequence: 1.into(), disk: None }
     }
 
     /// Loses the kernel's caches, and all that no cut has.
     fn restart(self) -> Self {
-        Self { disk: self.disk, ..Self::start(self.images, self.view.fsync).unwrap() }
+        Self { disk: self.disk, ..Self::start(self.images, self.view.fsync) }
     }
 
     fn path(&self, name: impl AsRef<Path>) -> PathBuf {
@@ -144,7 +136,8 @@ impl Run {
 
     /// Runs a program to its end while cuts go on, and then restarts.
     fn survive(self, command: &mut Command) -> Self {
-        let mut program = command.current_dir(self.mount.path()).spawn().unwrap();
+        let mut program =
+            command.current_dir(self.mount.path()).spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         while program.try_wait().unwrap().is_none() {
             until(|| *self.view.pending().borrow() > super::Pending::Nothing || program.try_wait().unwrap().is_some());
             self.cut();

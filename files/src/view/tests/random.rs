@@ -1,6 +1,6 @@
 //! Random system calls have the same results on the view as on a plain directory. `VIEW_SEEDS=1000` tries more of them.
 
-use super::{MountPoint, REPOSITORY, RUNTIME, Run, execute, or_skip};
+use super::{MountPoint, REPOSITORY, RUNTIME, Run, execute};
 use crate::{image::Images, options::Fsync};
 use fastrand::Rng;
 use rustix::fs::{Advice, CWD, FallocateFlags, OFlags, RenameFlags, fadvise, fallocate, renameat_with};
@@ -180,7 +180,7 @@ fn move_by_backup(run: &Run) -> Run {
     let images = Images::open(disk.path()).unwrap();
     let import = async { images.snapshots().import(REPOSITORY, run.images.snapshots().export(REPOSITORY)).await };
     RUNTIME.block_on(import).unwrap();
-    Run { disk: Some(disk), ..Run::start(images, Fsync::Defer).unwrap() }
+    Run { disk: Some(disk), ..Run::start(images, Fsync::Defer) }
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn random_calls_match_a_plain_directory_across_cuts_restarts_and_exports() {
     for seed in seeds(4) {
         println!("seed {seed}");
         let mut random = Rng::with_seed(seed);
-        let Some(mut run) = Run::on_empty_image(Fsync::Defer) else { return };
+        let mut run = Run::on_empty_image(Fsync::Defer);
         for _ in 0..4 {
             let confirmed = Program::start(&run, random.fork()).work_through_cuts();
             run = if random.bool() { run.restart() } else { move_by_backup(&run) };
@@ -246,8 +246,8 @@ fcntl.ioctl(os.open('.', os.O_RDONLY), 0x8004587D, struct.pack('I', 2))";
 fn a_power_cut_keeps_all_applied_cuts_and_the_one_in_flight_entirely_or_not_at_all() {
     for seed in seeds(1) {
         let mut random = Rng::with_seed(seed);
-        let Some(mut volume) = or_skip("loop devices", Volume::new()) else { return };
-        let Some(mut run) = Run::open(volume.mount.path(), Fsync::Defer) else { return };
+        let mut volume = Volume::new().expect("this test needs root, mkfs.ext4 and loop devices");
+        let mut run = Run::open(volume.mount.path(), Fsync::Defer);
         for _ in 0..5 {
             let mut program = Program::start(&run, random.fork());
             let before = program.work_through_cuts();
@@ -257,7 +257,7 @@ fn a_power_cut_keeps_all_applied_cuts_and_the_one_in_flight_entirely_or_not_at_a
             println!("seed {seed}: {applied:?}");
 
             volume = volume.reboot();
-            run = Run::open(volume.mount.path(), Fsync::Defer).unwrap();
+            run = Run::open(volume.mount.path(), Fsync::Defer);
             let found = describe(run.mount.path());
             if applied.is_ok() || found != before {
                 assert_eq!(found, after);
@@ -266,14 +266,13 @@ fn a_power_cut_keeps_all_applied_cuts_and_the_one_in_flight_entirely_or_not_at_a
     }
 }
 
-/// `FSX` is the path of the binary from `cargo install fsx`.
+/// Needs the binary from `cargo install fsx`.
 #[test]
 fn fsx_passes_while_cuts_go_on() {
-    let Some(fsx) = std::env::var_os("FSX") else { return eprintln!("skipped, needs FSX") };
     for seed in seeds(2) {
         let fsync = if seed % 2 == 0 { Fsync::Defer } else { Fsync::Wait };
-        let Some(run) = Run::on_empty_image(fsync) else { return };
+        let run = Run::on_empty_image(fsync);
         let config = concat!(env!("CARGO_MANIFEST_DIR"), "/fsx.toml");
-        run.survive(Command::new(&fsx).args(["-f", config, "-N", "10000", "-S", &seed.to_string(), "file"]));
+        run.survive(Command::new("fsx").args(["-f", config, "-N", "10000", "-S", &seed.to_string(), "file"]));
     }
 }

@@ -1,0 +1,23 @@
+//! What the test binaries of several packages share.
+
+pub mod allowances;
+pub mod clock;
+pub mod histories;
+pub mod ports;
+pub mod restored;
+pub mod schema;
+pub mod sqlite;
+pub mod subscriber;
+pub mod synced;
+pub mod votes;
+
+use tokio::runtime::Runtime;
+
+/// The directory of the workspace.
+pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+/// The directory with the data that each release has stored.
+pub const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../stored");
+
+pub fn runtime() -> Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
