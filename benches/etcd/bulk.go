@@ -12,6 +12,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -75,7 +77,7 @@ func (q quorate) runBulkTrials(t *bulkTrials, callersAfterKill int) error {
 		// The kill interrupts a write of each caller.
 		pids := q.memberPids(victim)
 		interrupted := q.startRound(callers, 2*manyCallers, &t.failed)
-		signalAll(syscall.SIGKILL, pids)
+		rig.Signal(syscall.SIGKILL, pids...)
 		if callersAfterKill != manyCallers {
 			callers = make(slots, callersAfterKill)
 		}

@@ -12,7 +12,7 @@ import (
 
 var threadCost = regexp.MustCompile(`(?m)^events-\d+: *(\d+)`)
 
-func (l *lab) vgdbPrefix() string { return "--vgdb-prefix=" + l.path("vgdb") }
+func (l *lab) vgdbPrefix() string { return "--vgdb-prefix=" + l.Path("vgdb") }
 
 // counted returns the command that starts quorate in a process whose instructions are counted.
 func (l *lab) counted() []string {

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -42,7 +44,7 @@ func (e *etcd) startMember(i int) {
 	for i, name := range etcdMembers {
 		peers = append(peers, fmt.Sprint(name, "=", url(etcdPeerPort+i)))
 	}
-	_ = e.reap(etcdMembers[i])
+	e.stop(etcdMembers[i])
 	e.start(etcdMembers[i], "etcd", "--name", etcdMembers[i], "--initial-cluster", strings.Join(peers, ","),
 		"--listen-client-urls", listen(etcdClientPort+i), "--advertise-client-urls", url(etcdClientPort+i),
 		"--listen-peer-urls", listen(etcdPeerPort+i), "--initial-advertise-peer-urls", url(etcdPeerPort+i))
@@ -59,7 +61,7 @@ func (e *etcd) survivor(leader int) client {
 func (e *etcd) isLeader(c client) bool {
 	const headerField, memberField, leaderField = 1, 2, 4
 	status, err := c.call(e.ctx, "/etcdserverpb.Maintenance/Status", 0, nil)
-	return err == nil && bytes.Equal(field(field(status, headerField), memberField), field(status, leaderField))
+	return err == nil && bytes.Equal(rig.Field(rig.Field(status, headerField), memberField), rig.Field(status, leaderField))
 }
 
 func (e *etcd) settle() (leader int) {

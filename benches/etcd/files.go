@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -22,31 +21,6 @@ func singleEtcd(directory, address, peerAddress string) []string {
 		"etcd", "--data-dir", directory, "--listen-client-urls", "http://" + address, "--advertise-client-urls", "http://" + address,
 		"--listen-peer-urls", "http://" + peerAddress, "--heartbeat-interval", "10", "--election-timeout", "50",
 	}
-}
-
-func descendants(parents []int) (pids []int) {
-	processes, _ := filepath.Glob("/proc/[0-9]*")
-	children := map[int][]int{}
-	for _, process := range processes {
-		pid, _ := strconv.Atoi(filepath.Base(process))
-		parent := statusField(pid, "PPid")
-		children[parent] = append(children[parent], pid)
-	}
-	for _, parent := range parents {
-		pids = append(pids, children[parent]...)
-	}
-	for i := 0; i < len(pids); i++ {
-		pids = append(pids, children[pids[i]]...)
-	}
-	return pids
-}
-
-// statusField returns a number from /proc/PID/status, or 0 if the process has exited.
-func statusField(pid int, name string) (value int) {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	_, rest, _ := strings.Cut(string(status), "\n"+name+":")
-	_, _ = fmt.Sscan(rest, &value)
-	return value
 }
 
 // copyFiles copies the data directory of the primary's idle etcd.
@@ -63,15 +37,15 @@ func (q *quorate) copyFiles(target string) error {
 // measureOwnStart starts etcd without quorate, on the same data: most of its start is the replay of its WAL.
 func (q *quorate) measureOwnStart(r results) {
 	const name = "alone"
-	q.ok(os.Mkdir(q.path(name), 0o700))
-	q.ok(q.copyFiles(q.path(name)))
+	q.ok(os.Mkdir(q.Path(name), 0o700))
+	q.ok(q.copyFiles(q.Path(name)))
 	// Or etcd's first fsync would wait for the copy.
 	syscall.Sync()
 	address := q.address(etcdClientPort)
 	var starts []time.Duration
 	for range q.trials {
 		start := time.Now()
-		q.start(name, singleEtcd(q.path(name), address, q.address(etcdPeerPort))...)
+		q.start(name, singleEtcd(q.Path(name), address, q.address(etcdPeerPort))...)
 		// gRPC's backoff would count as a part of the start.
 		for ; q.ok(nil) && time.Since(start) < waitTimeout; q.sleep(retryPause) {
 			if connection, err := net.Dial("tcp", address); err == nil {
@@ -85,7 +59,7 @@ func (q *quorate) measureOwnStart(r results) {
 		}
 		starts = append(starts, time.Since(start))
 		log.Printf("  own start: %.0f ms", milliseconds(time.Since(start)))
-		q.stop(name, syscall.SIGKILL)
+		q.stop(name)
 	}
 	r[ownStartRow] = result{value: milliseconds(median(starts))}
 }

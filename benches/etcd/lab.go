@@ -5,12 +5,12 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -21,10 +21,9 @@ const (
 // A lab has the processes of one system. Its first error cancels ctx, which ends all loads and waits.
 type lab struct {
 	options
-	ctx       context.Context
-	fail      context.CancelCauseFunc
-	directory string
-	processes map[string]*exec.Cmd
+	*rig.Site
+	ctx  context.Context
+	fail context.CancelCauseFunc
 }
 
 // ok records an error, and returns whether the run goes on.
@@ -35,10 +34,8 @@ func (l *lab) ok(err error) bool {
 	return l.ctx.Err() == nil
 }
 
-func (l *lab) path(name string) string { return filepath.Join(l.directory, name) }
-
 // address is where a process listens.
-func (o options) address(offset int) string { return fmt.Sprint(nearHost, ":", o.port+offset) }
+func (o options) address(offset int) string { return o.host.Address(o.port + offset) }
 
 // remote is where other hosts reach an address.
 func (o options) remote(offset int) string {
@@ -48,61 +45,26 @@ func (o options) remote(offset int) string {
 	return fmt.Sprint(farHost, ":", o.port+offset)
 }
 
-func (l *lab) start(name string, command ...string) { l.startAs(nil, name, command...) }
-
-func (l *lab) startAs(user *syscall.Credential, name string, command ...string) {
-	output, err := os.OpenFile(l.path(name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	defer output.Close()
-	process := exec.Command(command[0], command[1:]...)
-	process.Dir, process.Stdout, process.Stderr = l.directory, output, output
-	process.SysProcAttr = &syscall.SysProcAttr{Credential: user, Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	if l.ok(err) {
-		l.ok(process.Start())
-	}
-	if process.Process != nil {
-		l.processes[name] = process
+func (l *lab) start(name string, command ...string) {
+	if l.ok(nil) {
+		l.ok(l.Start(name, rig.Command(command...)))
 	}
 }
 
 func (l *lab) pids(names ...string) (pids []int) {
 	for _, name := range names {
-		if process := l.processes[name]; process != nil {
-			pids = append(pids, process.Process.Pid)
+		if process := l.Process(name); process != nil && !process.MayExit.Load() {
+			pids = append(pids, process.Pid())
 		}
 	}
 	return pids
 }
 
-// checkRunning fails the run if a process has exited.
-func (l *lab) checkRunning() {
-	for name, process := range l.processes {
-		if status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", process.Process.Pid)); bytes.Contains(status, []byte("(zombie)")) {
-			l.fail(fmt.Errorf("%s has exited", name))
-		}
+// stop kills a process, if it runs, and waits for its exit.
+func (l *lab) stop(name string) {
+	if process := l.Process(name); process != nil {
+		l.ok(process.Stop(syscall.SIGKILL, waitTimeout))
 	}
-}
-
-func signalAll(signal syscall.Signal, pids []int) {
-	for _, pid := range pids {
-		_ = syscall.Kill(pid, signal) // It may have exited.
-	}
-}
-
-// reap waits until a process has exited.
-func (l *lab) reap(name string) error {
-	process := l.processes[name]
-	delete(l.processes, name)
-	if process == nil {
-		return nil
-	} else if err := process.Wait(); err != nil {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	return nil
-}
-
-func (l *lab) stop(name string, signal syscall.Signal) {
-	signalAll(signal, l.pids(name))
-	_ = l.reap(name)
 }
 
 func (l *lab) sleep(duration time.Duration) {

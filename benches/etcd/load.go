@@ -14,6 +14,8 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -40,7 +42,7 @@ func (l *lab) connect(address, put, get string) client {
 	reconnect := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1, MaxDelay: 100 * time.Millisecond}
 	connection, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 10 * time.Second}),
-		grpc.WithDefaultCallOptions(grpc.ForceCodec(rawCodec{})))
+		grpc.WithDefaultCallOptions(grpc.ForceCodec(rig.RawCodec{})))
 	if l.ok(err) {
 		context.AfterFunc(l.ctx, func() { _ = connection.Close() })
 	}
@@ -73,7 +75,7 @@ func (c client) write(ctx context.Context, repository int, key []byte) error {
 }
 
 func (c client) read(ctx context.Context, repository int, key []byte) error {
-	response, err := c.call(ctx, c.get, repository, appendField(nil, keyField, key))
+	response, err := c.call(ctx, c.get, repository, rig.AppendField(nil, keyField, key))
 	if err == nil && len(response) < valueSize {
 		return fmt.Errorf("%s has no value", key)
 	}
@@ -147,4 +149,11 @@ func (l *lab) gap(c client, failed *failures, fault func()) (longest time.Durati
 	ended.Store(true)
 	caller.Wait()
 	return longest
+}
+
+// The fields of etcd's PutRequest and RangeRequest, which the service uses too.
+const keyField, valueField = 1, 2
+
+func pair(key, value []byte) []byte {
+	return rig.AppendField(rig.AppendField(nil, keyField, key), valueField, value)
 }

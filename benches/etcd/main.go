@@ -15,10 +15,13 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 type options struct {
 	binary, former, service, postgres string
+	host                              rig.Host
 	duration, rtt                     time.Duration
 	trials, port                      int
 	megabytes                         int64
@@ -47,19 +50,19 @@ func (o options) run(interrupt context.Context, name string, measure func(*lab, 
 	log.Print(name)
 	ctx, fail := context.WithCancelCause(interrupt)
 	defer fail(nil)
-	l, r := &lab{o, ctx, fail, must(os.MkdirTemp("", "versus-etcd-")), map[string]*exec.Cmd{}}, results{}
+	site := must(rig.NewSite(must(os.MkdirTemp("", "versus-etcd-"))))
+	l := &lab{options: o, Site: site, ctx: ctx, fail: fail}
+	r := results{}
 	measure(l, r)
-	for process := range l.processes {
-		l.stop(process, syscall.SIGKILL)
-	}
+	l.Close()
 	if err := context.Cause(ctx); err != nil {
-		return nil, fmt.Errorf("%s: %w; the logs are in %s", name, err, l.directory)
+		return nil, fmt.Errorf("%s: %w; the logs are in %s", name, err, l.Directory)
 	}
 	if o.keep {
-		log.Print("  the logs are in ", l.directory)
+		log.Print("  the logs are in ", l.Directory)
 		return r, nil
 	}
-	return r, os.RemoveAll(l.directory)
+	return r, os.RemoveAll(l.Directory)
 }
 
 func main() {
@@ -67,7 +70,7 @@ func main() {
 	var o options
 	flag.DurationVar(&o.duration, "duration", 5*time.Second, "of each workload on each system")
 	flag.IntVar(&o.trials, "trials", 5, "of each kind of failover")
-	flag.IntVar(&o.port, "port", 26100, "the first of 14 ports on loopback")
+	flag.IntVar(&o.port, "port", rig.FirstPort, "the first of 14 ports, on a loopback address of this run")
 	flag.StringVar(&o.former, "former", "", "another `binary` of quorate, whose sidecars get the column \"former\"")
 	names := flag.String("systems", "", "a `list` out of "+strings.Join(systemNames(), ",")+" (default: all that can run)")
 	rows := flag.String("rows", "", "measures only the rows whose names match this `regexp`")
@@ -102,7 +105,10 @@ func main() {
 	if o.former != "" {
 		o.former = executable(o.former)
 	}
-	o.postgres = must(postgresPrograms())
+	o.postgres = must(rig.FindPostgres())
+	host, release, err := rig.ReserveLoopback()
+	o.host = must(host, err)
+	defer release()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	ctx, fail := context.WithCancelCause(ctx)
@@ -118,7 +124,7 @@ func main() {
 	var hosts *network
 	var roundTrip time.Duration
 	if o.rtt > 0 {
-		hosts = must(startNetwork(o.rtt, fail))
+		hosts = must(startNetwork(o.host, o.rtt, fail))
 		roundTrip = must(o.measureRoundTrip())
 	}
 

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -167,9 +169,9 @@ func (l *lab) measureFailovers(c cluster, r results) {
 		for range l.trials {
 			leader := c.settle()
 			pids := c.memberPids(leader)
-			gap := l.gap(c.survivor(leader), &failed, func() { signalAll(fault.signal, pids) })
+			gap := l.gap(c.survivor(leader), &failed, func() { rig.Signal(fault.signal, pids...) })
 			if fault.signal == syscall.SIGSTOP {
-				signalAll(syscall.SIGCONT, pids)
+				rig.Signal(syscall.SIGCONT, pids...)
 			} else {
 				c.startMember(leader)
 			}
@@ -184,7 +186,7 @@ func (l *lab) measureFailovers(c cluster, r results) {
 }
 
 func measureService(l *lab, r results) {
-	l.start("service", l.service, l.directory, l.address(0))
+	l.start("service", l.service, l.Directory, l.address(0))
 	c := l.connect(l.remote(0), servicePut, serviceGet)
 	l.fill(c, l.repositoriesNeeded())
 	for _, w := range l.workloads() {

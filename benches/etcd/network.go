@@ -2,7 +2,7 @@ package main
 
 // A network with a round trip, for kernels without netem.
 //
-// All processes listen on nearHost, and call each other at farHost, which is routed to a TUN device. Each packet returns from there half a
+// All processes listen on one host, and call each other at farHost, which is routed to a TUN device. Each packet returns from there half a
 // round trip later, with source and destination swapped. Unlike a TCP proxy, this also delays handshakes and keeps refused connections.
 
 import (
@@ -19,12 +19,14 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
-	nearHost, farHost = "127.0.0.1", "127.77.0.1"
-	device            = "versus-etcd"
-	mtu               = 65535
+	farHost = "127.77.0.1"
+	device  = "versus-etcd"
+	mtu     = 65535
 	// Further packets wait in the device's queue, which is as long.
 	packetsMax = 10_000
 )
@@ -37,7 +39,7 @@ type network struct {
 }
 
 // startNetwork creates the device and its route, which end with this process.
-func startNetwork(rtt time.Duration, fail func(error)) (*network, error) {
+func startNetwork(nearHost rig.Host, rtt time.Duration, fail func(error)) (*network, error) {
 	tun, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err == nil {
 		request := must(unix.NewIfreq(device))

@@ -9,8 +9,9 @@ import (
 	"io"
 	"os"
 	"strings"
-	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -22,7 +23,6 @@ const (
 
 func measureRebuild(l *lab, _ results) {
 	q := startQuorate(l, withFiles)
-	defer q.stopDatabase()
 	q.importRandomFiles()
 	q.awaitTransfers()
 	l.fill(q.router, q.repositories)
@@ -36,12 +36,12 @@ func measureRebuild(l *lab, _ results) {
 }
 
 func (q *quorate) command(words ...string) {
-	q.start(words[0], append([]string{q.binary, "--server", q.path("s1.sock")}, words...)...)
-	q.ok(q.reap(words[0]))
+	_, err := q.CLI(q.ctx, q.binary, supervisors[:1], words...)
+	q.ok(err)
 }
 
 func (q *quorate) importRandomFiles() {
-	directory := q.path("import")
+	directory := q.Path("import")
 	q.ok(os.Mkdir(directory, 0o700))
 	defer os.RemoveAll(directory)
 	for left := q.megabytes; left > 0; left -= megabytesPerFile {
@@ -75,7 +75,7 @@ func (q *quorate) measureReturn(row string, member int, d disk) {
 	var failed failures
 	var writesAtKill int64
 	q.gap(q.router, &failed, func() {
-		q.stop(nodes[member], syscall.SIGKILL)
+		q.stop(nodes[member])
 		writesAtKill = q.router.writes.Load()
 		q.sleep(q.duration)
 	})
@@ -98,7 +98,7 @@ func (q *quorate) measureReturn(row string, member int, d disk) {
 	}
 	gap := absent
 	if d == emptyDisk {
-		q.ok(os.RemoveAll(q.path(nodes[member])))
+		q.ok(os.RemoveAll(q.Path(nodes[member])))
 		gap = fmt.Sprintf("%.0f ms", milliseconds(q.gap(q.router, &failed, catchUp)))
 	} else {
 		catchUp()
@@ -114,7 +114,7 @@ func inMegabytes(bytes int) string { return fmt.Sprintf("%.1f MB", float64(bytes
 func peakRSS(pids []int) string {
 	var peaks []string
 	for _, pid := range pids {
-		peaks = append(peaks, inMegabytes(1024*statusField(pid, "VmHWM")))
+		peaks = append(peaks, inMegabytes(1024*rig.StatusField(pid, "VmHWM")))
 	}
 	return strings.Join(peaks, ", ")
 }

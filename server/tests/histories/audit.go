@@ -34,7 +34,7 @@ func (s *service) audit(e event) {
 }
 
 func (c *cluster) events() (all []event) {
-	text, err := os.ReadFile(c.path(auditFile))
+	text, err := os.ReadFile(c.Path(auditFile))
 	must(err)
 	for line := range bytes.Lines(text) {
 		// A line is incomplete while it is written, or after a SIGKILL.

@@ -24,6 +24,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -188,8 +190,7 @@ func startClients(seed uint64, mayRetry bool, history io.Writer) *clients {
 						continue
 					}
 					c.do(c.choose(path, kind == 0, random), i, mayRetry && kind == 1, random)
-					// A slow cluster gets fewer calls.
-					time.Sleep(time.Duration(random.Float64() * float64(min(4*(now()-began), 2*time.Second))))
+					time.Sleep(time.Duration(random.Float64() * float64(rig.ClientBackoff(now()-began))))
 				}
 			})
 		}
@@ -289,7 +290,7 @@ func (c *clients) stop() {
 func (c *clients) finalRead(path string) ([]int, error) {
 	var o *op
 	for i, router := range supervisors {
-		if !await(patience, func() bool {
+		if !rig.RetryFinalCall(func() bool {
 			o = c.newAppend(path)
 			c.do(o, i, false, nil)
 			return o.Outcome == ok
@@ -297,7 +298,7 @@ func (c *clients) finalRead(path string) ([]int, error) {
 			return nil, fmt.Errorf("%s takes no write: %s", router, o)
 		}
 	}
-	if !await(patience, func() bool {
+	if !rig.RetryFinalCall(func() bool {
 		o = &op{Repository: path, Method: list, Routers: supervisors[:1], Call: now()}
 		o.attempt(context.Background(), c.conns[supervisors[0]], deadline)
 		o.Return = now()

@@ -9,14 +9,14 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 var (
@@ -28,14 +28,15 @@ var (
 )
 
 const (
-	database = "db"
+	database = rig.Database
 	// A spare machine, on which a copy of a node can run.
 	clone = "clone"
 	// The other sidecars start their service. This node's runs apart, and its sidecar outlives it.
 	apart, apartService = "g3", "g3-service"
 
-	nodePort, routerPort, databasePort = "2305", "8480", "5432"
-	token                              = "the-token-of-the-nodes-in-this-test"
+	nodePort, routerPort = "2305", "8480"
+	databasePort         = 5432
+	token                = "the-token-of-the-nodes-in-this-test"
 )
 
 func addressOf(host string) string {
@@ -46,38 +47,44 @@ func except(all []string, some ...string) []string {
 	return slices.DeleteFunc(slices.Clone(all), func(one string) bool { return slices.Contains(some, one) })
 }
 
-type process struct {
-	cmd       *exec.Cmd
-	isDoomed  atomic.Bool
-	hasExited chan struct{}
-}
-
-func (p *process) isRunning() bool {
-	select {
-	case <-p.hasExited:
-		return false
-	default:
-		return true
-	}
-}
-
 type cluster struct {
-	folder, postgres string
-	programs         map[string]string // by host: its quorate
-	hasVolumes       bool              // each node has a file system of its own
-	hasFiles         bool              // sidecars replicate files, so the service runs on primaries only
+	*rig.Site
+	postgres   rig.Postgres
+	programs   map[string]string // by host: its quorate
+	hasVolumes bool              // each node has a file system of its own
+	hasFiles   bool              // sidecars replicate files, so the service runs on primaries only
 	// serviceOf returns the command of a node's service, and the flags that tell the sidecar about it.
 	serviceOf  func(node string) (command, flags []string)
 	namespaces map[string]string // by host: the id of a process in it
-	processes  sync.Map          // by name
 	tables     atomic.Int64
 }
 
-func (c *cluster) path(name ...string) string { return filepath.Join(c.folder, filepath.Join(name...)) }
+func newCluster(directory string) *cluster {
+	programs, err := rig.FindPostgres()
+	if err != nil {
+		rig.CannotRun(err)
+	}
+	site, err := rig.NewSite(directory)
+	must(err)
+	site.OnExit = must
+
+	c := &cluster{Site: site, programs: map[string]string{}}
+	for _, host := range machines {
+		c.programs[host] = *program
+	}
+	c.postgres = rig.Postgres{
+		Site:     site,
+		Programs: programs,
+		Host:     rig.Host(addressOf(database)),
+		Port:     databasePort,
+		Command:  func(words ...string) *exec.Cmd { return c.inside(database, words...) },
+	}
+	return c
+}
 
 func (c *cluster) inside(host string, words ...string) *exec.Cmd {
 	cmd := exec.Command("nsenter", append([]string{"--net", "--target", c.namespaces[host]}, words...)...)
-	cmd.Dir, cmd.Env = c.folder, []string{"PATH=" + os.Getenv("PATH")}
+	cmd.Dir, cmd.Env = c.Directory, []string{"PATH=" + os.Getenv("PATH")}
 	if filter, isSet := os.LookupEnv("RUST_LOG"); isSet {
 		cmd.Env = append(cmd.Env, "RUST_LOG="+filter)
 	}
@@ -123,39 +130,14 @@ func (c *cluster) cut(one, other []string) (heal func()) {
 	return func() { there(); back() }
 }
 
-func (c *cluster) asPostgres(program string, words ...string) *exec.Cmd {
-	as := []string{"setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups", filepath.Join(c.postgres, program), "-D", c.path(database)}
-	return c.inside(database, append(as, words...)...)
-}
-
-func (c *cluster) spawn(name string, cmd *exec.Cmd) {
-	log, err := os.OpenFile(c.path("logs", name+".log"), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
-	must(err)
-	defer log.Close()
-	cmd.Stdout, cmd.Stderr = log, log
-	must(cmd.Start())
-	p := &process{cmd: cmd, hasExited: make(chan struct{})}
-	c.processes.Store(name, p)
-	go func() {
-		if err := cmd.Wait(); !p.isDoomed.Load() {
-			must(fmt.Errorf("%s has ended by itself: %v", name, err))
-		}
-		close(p.hasExited)
-	}()
-}
-
-func (c *cluster) process(name string) *process {
-	p, _ := c.processes.Load(name)
-	return p.(*process)
-}
+func (c *cluster) spawn(name string, cmd *exec.Cmd) { must(c.Start(name, cmd)) }
 
 func (c *cluster) start(host string) {
 	switch {
 	case host == database:
-		// Shared memory of System V ends with the namespace.
-		c.spawn(host, c.asPostgres("postgres", "-h", addressOf(host), "-p", databasePort, "-k", "", "-c", "dynamic_shared_memory_type=sysv"))
+		must(c.postgres.Start())
 	case slices.Contains(supervisors, host):
-		c.spawn(host, c.inside(host, c.programs[host], "serve", "--config", c.path(host+".toml")))
+		c.spawn(host, c.inside(host, c.Serve(host, c.programs[host])...))
 	case c.hasFiles:
 		command, _ := c.serviceOf(host)
 		c.spawn(host, c.inside(host, slices.Concat(c.sidecar(host, host), []string{"--"}, command)...))
@@ -177,21 +159,26 @@ func (c *cluster) sidecar(host, name string) []string {
 		// A mount that it leaks outlives it, as on a real host. Cuts fill any log, and the disks are in memory.
 		propagation, logSize = "unchanged", "64"
 	}
-	return append([]string{
-		"unshare", "--mount", "--propagation", propagation, "sh", "-ec", `mount --bind "$0" /proc/sys/kernel/random/boot_id; exec "$@"`, c.path(host + ".boot"),
-		c.programs[host], "sidecar", "--name", name, "--listen", addressOf(host) + ":" + nodePort, "--node-token-file", c.path("token"),
-		"--data", c.path(host, "quorate"), "--log-size", logSize,
-	}, flags...)
+	sidecar := rig.Sidecar{
+		Name:   name,
+		Listen: addressOf(host) + ":" + nodePort,
+		Data:   c.Path(host, "quorate"),
+		Flags:  append([]string{"--node-token-file", c.Path("token"), "--log-size", logSize}, flags...),
+	}
+	return sidecar.Words(
+		"unshare", "--mount", "--propagation", propagation, "sh", "-ec", `mount --bind "$0" /proc/sys/kernel/random/boot_id; exec "$@"`, c.Path(host+".boot"),
+		c.programs[host],
+	)
 }
 
 // journals is the service of service.go.
 func (c *cluster) journals(node string) (command, flags []string) {
-	return []string{os.Args[0], "serve", c.path(node)}, []string{"--service", "unix://" + c.path(node+".sock")}
+	return []string{os.Args[0], "serve", c.Path(node)}, []string{"--service", "unix://" + c.Path(node+".sock")}
 }
 
 // startService starts a node's service, through the sidecar if that is given.
 func (c *cluster) startService(node string, sidecar []string) {
-	must(os.RemoveAll(c.path(node + ".pid")))
+	must(os.RemoveAll(c.Path(node + ".pid")))
 	service, _ := c.serviceOf(node)
 	if sidecar == nil {
 		c.spawn(apartService, c.inside(node, service...))
@@ -203,8 +190,8 @@ func (c *cluster) startService(node string, sidecar []string) {
 
 // service returns the process id of a node's service.
 func (c *cluster) service(node string) (id int) {
-	if !await(patience, func() bool {
-		text, _ := os.ReadFile(c.path(node + ".pid"))
+	if !rig.Await(patience, func() bool {
+		text, _ := os.ReadFile(c.Path(node + ".pid"))
 		id, _ = strconv.Atoi(string(text))
 		return id > 0
 	}) {
@@ -215,26 +202,10 @@ func (c *cluster) service(node string) (id int) {
 
 // end sends a signal to a process, and waits for its end.
 func (c *cluster) end(name string, signal syscall.Signal) {
-	p := c.process(name)
-	p.isDoomed.Store(true)
-	// It fails only if the process has ended already.
-	_ = p.cmd.Process.Signal(signal)
-	for late := time.After(patience); ; {
-		select {
-		case <-p.hasExited:
-			return
-		case <-time.After(time.Second):
-			// A process in the background ignores SIGINT until it has installed its handler.
-			if signal == syscall.SIGINT {
-				_ = p.cmd.Process.Signal(signal)
-			}
-		case <-late:
-			must(fmt.Errorf("%s still runs after the signal %q", name, signal))
-		}
-	}
+	must(c.Process(name).Stop(signal, patience))
 }
 
-func (c *cluster) id(name string) int { return c.process(name).cmd.Process.Pid }
+func (c *cluster) id(name string) int { return c.Process(name).Pid() }
 
 // stop ends the processes of a host.
 func (c *cluster) stop(host string, signal syscall.Signal) {
@@ -246,7 +217,7 @@ func (c *cluster) stop(host string, signal syscall.Signal) {
 	if host == apart {
 		c.end(apartService, signal)
 	}
-	if slices.Contains(nodes, host) && !await(patience, func() bool { return syscall.Kill(c.service(host), 0) != nil }) {
+	if slices.Contains(nodes, host) && !rig.Await(patience, func() bool { return syscall.Kill(c.service(host), 0) != nil }) {
 		must(fmt.Errorf("the service of %s has outlived its sidecar", host))
 	}
 }
@@ -257,13 +228,13 @@ func (c *cluster) endService(node string, signal syscall.Signal) (restart func()
 		c.end(apartService, signal)
 		return func() { c.startService(node, nil) }
 	}
-	sidecar, service := c.process(node), c.service(node)
-	sidecar.isDoomed.Store(true)
+	sidecar, service := c.Process(node), c.service(node)
+	sidecar.MayExit.Store(true)
 	must(syscall.Kill(service, signal))
-	mustAwait(node+" notices the end of its service", func() bool { return !sidecar.isRunning() || c.service(node) != service })
+	mustAwait(node+" notices the end of its service", func() bool { return !sidecar.IsRunning() || c.service(node) != service })
 	return func() {
-		sidecar.isDoomed.Store(false)
-		if !sidecar.isRunning() {
+		sidecar.MayExit.Store(false)
+		if !sidecar.IsRunning() {
 			c.start(node)
 		}
 	}
@@ -271,16 +242,13 @@ func (c *cluster) endService(node string, signal syscall.Signal) (restart func()
 
 // quorate runs a command, and returns what it printed.
 func (c *cluster) quorate(words ...string) (string, error) {
-	return c.quorateAt(c.path("s1.sock")+","+c.path("s2.sock")+","+c.path("s3.sock"), words...)
+	return c.quorateAt(supervisors, words...)
 }
 
-func (c *cluster) quorateAt(sockets string, words ...string) (string, error) {
+func (c *cluster) quorateAt(asked []string, words ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, c.programs[supervisors[0]], append([]string{"--server", sockets}, words...)...)
-	cmd.Env = []string{}
-	text, err := cmd.CombinedOutput()
-	return strings.TrimSpace(string(text)), err
+	return c.CLI(ctx, c.programs[supervisors[0]], asked, words...)
 }
 
 // A record is what quorate says about a repository.
@@ -305,16 +273,12 @@ func (c *cluster) records() map[string]record {
 	return records
 }
 
-// operate repeats an operation until it succeeds, or a repository shows its effect.
-func (c *cluster) operate(isDone func() bool, words ...string) {
-	var said string
-	if !await(patience, func() bool {
-		var err error
-		said, err = c.quorate(append(words, "--reason", "test", "--yes")...)
-		return err == nil || isDone()
-	}) {
-		must(fmt.Errorf("%v has failed: %s", words, said))
-	}
+// operate runs an operation that must take effect.
+func (c *cluster) operate(hasTakenEffect func() bool, words ...string) {
+	must(rig.RetryOperation(func() error {
+		_, err := c.quorate(append(words, "--reason", "test", "--yes")...)
+		return err
+	}, hasTakenEffect))
 }
 
 func (c *cluster) add(path string) {
@@ -325,44 +289,35 @@ func (c *cluster) switchover(path, node string) {
 	c.operate(func() bool { return c.records()[path].Primary == node }, "switchover", path, "--to", node)
 }
 
-const configuration = `name = %q
-database.url = "postgres://postgres@%s/postgres"
-consensus.expected_supervisors = 3
-start_timeout = "10m" # A fault may keep the database away.
-# With the defaults a busy machine has no healthy nodes.
-health.timeout = "1s"
-health.connect_timeout = "1s"
-health.stall_limit = "2s"
-health.sidecar_timeout = "2s"
-server.socket = %q
-router.listen = %q
-router.plaintext = true
-`
-
 // configure writes the supervisors' files, with the address of one of these hosts for each node.
 func (c *cluster) configure(at []string) {
+	supervisor := rig.Supervisor{
+		DatabaseURL: rig.PostgresURL(c.postgres.Host.Address(databasePort)),
+		Settings: []string{
+			"consensus.expected_supervisors = 3",
+			"router.plaintext = true",
+			`start_timeout = "10m"`, // A fault may keep the database away.
+			rig.HistoryProbes,
+		},
+	}
+	if c.hasFiles {
+		supervisor.Settings = append(supervisor.Settings, fmt.Sprintf("router.default_path = %q", repositories[0]), rig.FilesProbes)
+	}
+	for i, node := range nodes {
+		supervisor.Nodes = append(supervisor.Nodes, rig.Node{Name: node, Address: addressOf(at[i]) + ":" + nodePort, Token: token})
+	}
 	for _, host := range supervisors {
-		text := fmt.Sprintf(configuration, host, addressOf(database)+":"+databasePort, c.path(host+".sock"), addressOf(host)+":"+routerPort)
-		if c.hasFiles {
-			text += fmt.Sprintf("router.default_path = %q\n", repositories[0])
-			// These take the place of sidecar_timeout. Many faults must outlast them.
-			text += "health.interval = \"300ms\"\nhealth.fall = 2\n"
-		}
-		text += "[[virtual_storage]]\nname = \"default\"\n"
-		for i, node := range nodes {
-			text += fmt.Sprintf("[[virtual_storage.node]]\nstorage = %q\naddress = \"tcp://%s:%s\"\ntoken = %q\n", node, addressOf(at[i]), nodePort, token)
-		}
-		must(os.WriteFile(c.path(host+".toml"), []byte(text), 0o600))
+		supervisor.Name = host
+		supervisor.Router = addressOf(host) + ":" + routerPort
+		must(c.Configure(supervisor))
 	}
 }
 
 func (c *cluster) boot() {
 	c.prepareDisks()
 	c.connect()
-	must(os.WriteFile(c.path("token"), []byte(token), 0o600))
-	mustRun(exec.Command("install", "-d", "-m", "700", "-o", "postgres", c.path(database)), "")
-	mustRun(c.asPostgres("initdb", "--no-sync", "-A", "trust", "-E", "UTF8", "--locale=C", "-U", "postgres"), "")
-	must(os.WriteFile(c.path(database, "pg_hba.conf"), []byte("host all all samenet trust\n"), 0o600))
+	must(os.WriteFile(c.Path("token"), []byte(token), 0o600))
+	must(c.postgres.Create())
 	c.configure(nodes)
-	each(hosts, c.start)
+	each(except(hosts, database), c.start)
 }

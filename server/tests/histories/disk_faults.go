@@ -14,6 +14,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -22,12 +24,12 @@ const (
 	loopMajor                  = 7
 )
 
-func (c *cluster) disk(host string) disk    { return disk(c.path(host)) }
-func (c *cluster) image(node string) string { return c.path("images", node) }
+func (c *cluster) disk(host string) disk    { return disk(c.Path(host)) }
+func (c *cluster) image(node string) string { return c.Path("images", node) }
 
 func (c *cluster) canMountImages() bool {
 	const script = `mkdir "$0"; mkfs.ext4 -q "$0.image" 8M; mount -o loop "$0.image" "$0"; umount "$0"`
-	return exec.Command("sh", "-ec", script, c.path("probe")).Run() == nil
+	return exec.Command("sh", "-ec", script, c.Path("probe")).Run() == nil
 }
 
 // mountMemory makes a directory whose fsyncs do not wait for the machine's disk.
@@ -38,40 +40,40 @@ func mountMemory(directory string) {
 
 func (c *cluster) prepareDisks() {
 	// Each sidecar has a mount namespace for its boot id. An unmount must reach all of them.
-	must(unix.Mount(c.folder, c.folder, "", unix.MS_BIND, ""))
-	must(unix.Mount("", c.folder, "", unix.MS_SHARED, ""))
-	mountMemory(c.path("images"))
-	mountMemory(c.path(clone))
+	must(unix.Mount(c.Directory, c.Directory, "", unix.MS_BIND, ""))
+	must(unix.Mount("", c.Directory, "", unix.MS_SHARED, ""))
+	mountMemory(c.Path("images"))
+	mountMemory(c.Path(clone))
 	for _, node := range nodes {
 		c.newBootID(node)
 		if !c.hasVolumes {
-			mountMemory(c.path(node))
+			mountMemory(c.Path(node))
 			continue
 		}
-		must(os.Mkdir(c.path(node), 0o700))
+		must(os.Mkdir(c.Path(node), 0o700))
 		mustRun(exec.Command("mkfs.ext4", "-q", c.image(node), "2G"), "")
 		c.mount(node)
 	}
 }
 
 func (c *cluster) mount(node string) {
-	mustRun(exec.Command("mount", "-o", "loop,discard", c.image(node), c.path(node)), "")
+	mustRun(exec.Command("mount", "-o", "loop,discard", c.image(node), c.Path(node)), "")
 }
 
 func (c *cluster) newBootID(host string) {
 	id, err := os.ReadFile("/proc/sys/kernel/random/uuid")
 	must(err)
-	must(os.WriteFile(c.path(host+".boot"), id, 0o644))
+	must(os.WriteFile(c.Path(host+".boot"), id, 0o644))
 }
 
 // detach makes a node's file system lose all that was not synced, and fail from now on.
 func (c *cluster) detach(node string) {
-	root, err := os.Open(c.path(node))
+	root, err := os.Open(c.Path(node))
 	must(err)
 	defer root.Close()
 	var own, parent unix.Stat_t
 	must(unix.Fstat(int(root.Fd()), &own))
-	must(unix.Stat(c.folder, &parent))
+	must(unix.Stat(c.Directory, &parent))
 	if own.Dev == parent.Dev || unix.Major(own.Dev) != loopMajor {
 		must(fmt.Errorf("%s is not on a loop device of its own", root.Name()))
 	}
@@ -79,7 +81,7 @@ func (c *cluster) detach(node string) {
 }
 
 func (c *cluster) remount(node string) {
-	mustAwait(node+" is unmounted", func() bool { return unix.Unmount(c.path(node), 0) == nil })
+	mustAwait(node+" is unmounted", func() bool { return unix.Unmount(c.Path(node), 0) == nil })
 	// Otherwise mount would reuse the device, with the file system that is shut down.
 	mustAwait(node+" has no loop device", func() bool {
 		devices, err := exec.Command("losetup", "--associated", c.image(node)).Output()
@@ -112,8 +114,7 @@ func (n *nemesis) cutPowerOfAll(w cast) (any, func()) {
 		majority := except(nodes, w.node)
 		each(majority, n.start)
 		for _, path := range repositories {
-			// A slow replica may have been dropped just before the power cut.
-			if outdated := except(majority, records[path].UpToDate...); len(outdated) == 0 {
+			if outdated := except(majority, records[path].UpToDate...); len(outdated) == 0 || !rig.ExcuseOutdatedMajority {
 				n.awaitWrites(path)
 			}
 		}
@@ -123,7 +124,7 @@ func (n *nemesis) cutPowerOfAll(w cast) (any, func()) {
 
 // loseVolume takes the file system away from running processes. It returns without a reboot.
 func (n *nemesis) loseVolume(w cast) (any, func()) {
-	n.process(w.node).isDoomed.Store(true)
+	n.Process(w.node).MayExit.Store(true)
 	n.detach(w.node)
 	return w.node, func() {
 		n.stop(w.node, syscall.SIGKILL)

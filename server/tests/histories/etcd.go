@@ -21,6 +21,8 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -97,6 +99,8 @@ func (e *etcd) pause(random *rand.Rand) {
 		}
 	}
 }
+
+func (*etcd) callsMin() tally { return tally{writes: 30, reads: 30} }
 
 func (e *etcd) setCalm(is bool) { e.isCalm.Store(is) }
 
@@ -274,7 +278,7 @@ func (e *etcd) watch(router string) *watched {
 // awaitExpiry waits until no key has a lease, and returns the last revision. The check finds keys that are left.
 func (e *etcd) awaitExpiry() (revision int64) {
 	var err error
-	await(patience, func() bool {
+	rig.Await(patience, func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), deadline)
 		defer cancel()
 		var response *clientv3.GetResponse
@@ -296,7 +300,7 @@ func (e *etcd) finish() []violation {
 
 	// Nothing is compacted, so a new watch reads the whole history from the files that have survived.
 	final := e.watch(supervisors[0])
-	await(patience, func() bool {
+	rig.Await(patience, func() bool {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		return !slices.ContainsFunc(e.history.watches, func(w *watched) bool { return w.ending == nil && w.revision() < revision })

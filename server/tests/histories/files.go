@@ -7,14 +7,14 @@ import (
 	"fmt"
 	"log"
 	"maps"
-	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 var (
@@ -27,7 +27,10 @@ type workload interface {
 	command(directory string) []string
 	start()
 	rush()
-	// setCalm lowers the load, under which primaries on a busy machine keep dropping replicas for being slow.
+	// served counts the acknowledged calls so far, and callsMin is how many a run needs.
+	served() tally
+	callsMin() tally
+	// setCalm sheds load: see rig.ShedLoadAfter.
 	setCalm(bool)
 	// written returns when the last acknowledged write began.
 	written(path string) time.Duration
@@ -67,7 +70,7 @@ func (p *progress) written(string) time.Duration { return p.latest(acknowledgedW
 func (p *progress) demand(kinds ...string) (found []violation) {
 	began := now()
 	for _, kind := range kinds {
-		if !await(began+patience-now(), func() bool { return p.latest(kind) > began }) {
+		if !rig.Await(began+patience-now(), func() bool { return p.latest(kind) > began }) {
 			found = append(found, violation{"no progress", fmt.Sprintf("no %s since %s", kind, clock(p.latest(kind)))})
 		}
 	}
@@ -94,11 +97,8 @@ func testFiles(c *cluster) {
 	t := filesTest{c, w}
 	c.hasFiles = true
 	c.serviceOf = t.commandOn
-	var impossible []string
-	if c.hasVolumes = c.canMountImages(); !c.hasVolumes {
-		impossible = needingVolumes
-	}
-	n := &nemesis{cluster: c, subject: t, random: rand.New(rand.NewPCG(*seed, 0)), chosen: chooseFaults(filesFaults(), *names, impossible)}
+	n := newNemesis(c, filesFaults(), w.callsMin())
+	n.subject = t
 	if *names == "" {
 		// A short run does not get through all faults.
 		n.deck = slices.DeleteFunc(shuffled(n.random, n.chosen), func(f fault) bool { return !f.isIn(essential) })
@@ -113,18 +113,14 @@ func testFiles(c *cluster) {
 	n.run()
 	n.mustRecover()
 
-	found := slices.Concat(w.finish(), t.verify(), t.shutDown(), c.panics())
-	takeovers := len(logged("has taken over as primary")) - len(repositories)
-	if takeovers < 1 && *names == "" {
-		found = append(found, violation{"no progress", "no fault has caused a takeover"})
-	}
-	conclude(fmt.Sprintf("%s, seed %d, %d faults, %d takeovers, %.0f s", *workloadName, *seed, n.count, takeovers, now().Seconds()), found)
+	found := slices.Concat(w.finish(), t.verify(), t.shutDown(), c.panics(), n.exercised.check(n.minimum))
+	conclude(fmt.Sprintf("%s, seed %d, %v, %.0f s", *workloadName, *seed, n.exercised, now().Seconds()), found)
 }
 
 func (t filesTest) commandOn(node string) (command, flags []string) {
 	directory := "{dir}"
 	if *isUnreplicated {
-		directory = t.path(node + ".local")
+		directory = t.Path(node + ".local")
 		must(os.MkdirAll(directory, 0o700))
 		// Like a program that ignores its setting. Sidecars demand the placeholder.
 		command = []string{"env", "IGNORED={dir}"}
@@ -148,7 +144,7 @@ func (t filesTest) primary(string) (primary string) {
 func (t filesTest) awaitWrites(paths ...string) {
 	began := now()
 	for _, path := range paths {
-		if !await(patience, func() bool { return t.written(path) > began }) {
+		if !rig.Await(patience, func() bool { return t.written(path) > began }) {
 			status, _ := t.quorate("status")
 			must(fmt.Errorf("%s has taken no write for %v:\n%s", path, patience, status))
 		}
@@ -163,23 +159,21 @@ func (t filesTest) isWhole() bool {
 func (t filesTest) recovers(limit time.Duration) bool {
 	began := now()
 	defer t.setCalm(false)
-	return await(limit, func() bool {
-		t.setCalm(now()-began > 5*time.Second)
+	return rig.Await(limit, func() bool {
+		t.setCalm(now()-began > rig.ShedLoadAfter)
 		return !slices.ContainsFunc(repositories, func(path string) bool { return t.written(path) < began }) && t.isWhole()
 	})
 }
 
-// verify demands equal replicas. A busy machine can drop one, so it retries; the logs show a difference that an attempt has repaired.
+// verify demands equal replicas. The logs show a difference that an attempt has repaired.
 func (t filesTest) verify() (found []violation) {
-	var said string
-	if !await(patience, func() bool {
-		var err error
-		said, err = t.quorate("verify")
-		return err == nil
-	}) {
-		found = append(found, violation{"not verified", said})
+	if err := rig.RetryVerify(func() error {
+		_, err := t.quorate("verify")
+		return err
+	}); err != nil {
+		found = append(found, violation{"not verified", err.Error()})
 	}
-	for _, line := range slices.Concat(logged("result differs from the primary's"), logged("agree on another result")) {
+	for _, line := range slices.Concat(t.logged("result differs from the primary's"), t.logged("agree on another result")) {
 		found = append(found, violation{"diverged", line})
 	}
 	return found
@@ -188,22 +182,15 @@ func (t filesTest) verify() (found []violation) {
 // shutDown stops the sidecars, which must leave no process and no mount.
 func (t filesTest) shutDown() (found []violation) {
 	each(nodes, func(node string) { t.stop(node, syscall.SIGTERM) })
-	for _, mount := range viewsBelow(t.folder) {
+	for _, mount := range viewsBelow(t.Directory) {
 		found = append(found, violation{"mount left", mount})
 	}
 	return found
 }
 
 // logged returns the lines of the nodes' logs that contain a text.
-func logged(text string) (lines []string) {
-	for _, node := range nodes {
-		content, err := os.ReadFile(filepath.Join(logs, node+".log"))
-		must(err)
-		for line := range strings.Lines(string(content)) {
-			if strings.Contains(line, text) {
-				lines = append(lines, node+": "+strings.TrimSpace(line))
-			}
-		}
-	}
+func (c *cluster) logged(text string) []string {
+	lines, err := c.Logged(text, nodes...)
+	must(err)
 	return lines
 }

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"quorate.test/server/tests/rig"
 )
 
 var (
@@ -41,13 +43,8 @@ func signalling(name string, signal syscall.Signal, whom func(*cluster, string) 
 			node = primary
 		}
 		ids := whom(n.cluster, node)
-		send := func(signal syscall.Signal) {
-			for _, id := range ids {
-				_ = syscall.Kill(id, signal)
-			}
-		}
-		send(signal)
-		return fmt.Sprint(node, " ", ids), func() { send(syscall.SIGCONT) }
+		rig.Signal(signal, ids...)
+		return fmt.Sprint(node, " ", ids), func() { rig.Signal(syscall.SIGCONT, ids...) }
 	}}
 }
 

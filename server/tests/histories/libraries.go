@@ -11,13 +11,14 @@ import (
 	"fmt"
 	"log"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 var (
@@ -70,7 +71,7 @@ func newTrials(prefix string) (trials []*trial) {
 
 // lines is empty for a repository that does not exist.
 func (c *cluster) lines(host, path string) string {
-	text, _ := os.ReadFile(c.path(host, path))
+	text, _ := os.ReadFile(c.Path(host, path))
 	return string(text)
 }
 
@@ -78,7 +79,7 @@ func (c *cluster) lines(host, path string) string {
 func (c *cluster) disturb(host string, s situation, client rawClient, trials []*trial) *sync.WaitGroup {
 	writes := new(sync.WaitGroup)
 	service := c.service(host)
-	gate := func(t *trial) disk { return disk(c.path(host, t.path)) }
+	gate := func(t *trial) disk { return disk(c.Path(host, t.path)) }
 	for _, t := range trials {
 		gate(t).set(t.point)
 		defer gate(t).unset(t.point)
@@ -87,9 +88,9 @@ func (c *cluster) disturb(host string, s situation, client rawClient, trials []*
 	held := func() int {
 		return len(slices.DeleteFunc(slices.Clone(trials), func(t *trial) bool { return !gate(t).isSet("held") }))
 	}
-	mustAwait("a write reaches its handler", func() bool { return held() >= min(s.held, 1) })
+	mustAwait("a write reaches its handler", func() bool { return held() >= min(s.held, rig.HeldWritesMin) })
 	// Not for long: the first handler must end within the time that sidecars allow after a broken connection.
-	if !await(3*time.Second, func() bool { return held() >= s.held }) {
+	if !rig.Await(3*time.Second, func() bool { return held() >= s.held }) {
 		say(now(), "only %d writes have reached their handlers", held())
 	}
 	if s.stops {
@@ -134,7 +135,7 @@ func testLibrary(c *cluster) {
 
 func (l *libraryTest) command(host string) (command, flags []string) {
 	script := func(text string) string {
-		return fmt.Sprintf(`sh -ec 'f=$0/$QUORATE_PATH; %s' %q`, text, l.path(host))
+		return fmt.Sprintf(`sh -ec 'f=$0/$QUORATE_PATH; %s' %q`, text, l.Path(host))
 	}
 	const export = `[ ! -e "$f" ] || dd if="$f" bs=1M count=1 status=none`
 	flags = []string{
@@ -144,7 +145,7 @@ func (l *libraryTest) command(host string) (command, flags []string) {
 	if *hasDigest {
 		flags = append(flags, "--digest", script(export))
 	}
-	return []string{"sh", "-c", `printf $$ >"$2.pid"; exec "$@"`, "sh", *libraryService, l.path(host), l.situationOf[host]}, flags
+	return []string{"sh", "-c", `printf $$ >"$2.pid"; exec "$@"`, "sh", *libraryService, l.Path(host), l.situationOf[host]}, flags
 }
 
 func (l *libraryTest) report(kind string, t *trial, format string, values ...any) {
@@ -155,15 +156,15 @@ func (l *libraryTest) report(kind string, t *trial, format string, values ...any
 func (l *libraryTest) observe(name string) {
 	l.situationOf[clone] = name
 	command, _ := l.command(clone)
-	l.spawn(clone, exec.Command(command[0], command[1:]...))
-	l.process(clone).isDoomed.Store(true)
+	l.spawn(clone, rig.Command(command...))
+	l.Process(clone).MayExit.Store(true)
 	client := newRawClient(serviceAddress)
 	mustAwait("the service responds", func() bool { return client.call(get, "any", "").isOK() })
 
 	trials := newTrials(name)
 	l.disturb(clone, situations[name], client, trials).Wait()
 	if situations[name].stops {
-		mustAwait("the service exits", func() bool { return !l.process(clone).isRunning() })
+		mustAwait("the service exits", func() bool { return !l.Process(clone).IsRunning() })
 	}
 	l.end(clone, syscall.SIGTERM)
 
@@ -185,14 +186,14 @@ func (l *libraryTest) revive(node string) {
 	if node == apart {
 		name = apartService
 	}
-	if !l.process(name).isRunning() {
+	if !l.Process(name).IsRunning() {
 		if node == apart {
 			l.startService(node, nil)
 		} else {
 			l.start(node)
 		}
 	}
-	l.process(name).isDoomed.Store(true)
+	l.Process(name).MayExit.Store(true)
 }
 
 // prepare restarts the services whose options change, so that only one node is in the situation.
@@ -214,7 +215,7 @@ func (l *libraryTest) prepare(name, victim string) {
 func (l *libraryTest) settle(victim string, trials []*trial) {
 	written := map[string]string{}
 	var problem string
-	if !await(patience, func() bool {
+	if !rig.Await(patience, func() bool {
 		l.revive(victim)
 		for _, t := range trials {
 			if written[t.path] != "" {
@@ -294,7 +295,7 @@ func (l *libraryTest) judge(t *trial, settled time.Duration) {
 		return final.isOK()
 	})
 	var disks []string
-	if !await(settled+reportLag-now(), func() bool {
+	if !rig.Await(settled+rig.ReportLag-now(), func() bool {
 		disks = nil
 		for _, node := range nodes {
 			disks = append(disks, l.lines(node, t.path))

@@ -8,17 +8,17 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
-// patience bounds each wait. It is generous, because the machine may be busy and the program unoptimized.
-const patience = 2 * time.Minute
+const patience = rig.Patience
 
 var (
 	began = time.Now()
@@ -38,19 +38,9 @@ func say(at time.Duration, format string, values ...any) {
 // must ends a run that cannot go on. The reason comes last, where a shortened output still has it.
 func must(err error) {
 	if err != nil {
-		showLogs()
+		rig.ShowLogs(os.Stdout, logs)
 		say(now(), "FAILED: %v", err)
 		os.Exit(1)
-	}
-}
-
-// showLogs shows the end of each log.
-func showLogs() {
-	files, _ := filepath.Glob(filepath.Join(logs, "*.log"))
-	for _, file := range files {
-		text, _ := os.ReadFile(file)
-		lines := slices.Collect(strings.Lines(string(text)))
-		fmt.Printf("== %s\n%s", filepath.Base(file), strings.Join(lines[max(0, len(lines)-10):], ""))
 	}
 }
 
@@ -60,18 +50,8 @@ func create(name string) *os.File {
 	return file
 }
 
-func await(limit time.Duration, is func() bool) bool {
-	for until, pause := now()+limit, 10*time.Millisecond; !is(); pause = min(2*pause, 400*time.Millisecond) {
-		if now() > until {
-			return false
-		}
-		time.Sleep(pause)
-	}
-	return true
-}
-
 func mustAwait(what string, is func() bool) {
-	if !await(patience, is) {
+	if !rig.Await(patience, is) {
 		must(fmt.Errorf("waited for %v in vain until %s", patience, what))
 	}
 }
@@ -106,31 +86,19 @@ func main() {
 	if len(os.Args) < 2 || tests[os.Args[1]] == nil || os.Getppid() != 1 {
 		log.Fatal("start it with `run`, which gives it namespaces of its own")
 	}
-	c := &cluster{programs: map[string]string{}}
-	flag.StringVar(&c.folder, "folder", "", "an empty folder")
-	flag.StringVar(&c.postgres, "postgres", "", "the folder of PostgreSQL's programs")
+	folder := flag.String("folder", "", "an empty folder")
 	must(flag.CommandLine.Parse(os.Args[2:]))
-	for _, host := range machines {
-		c.programs[host] = *program
-	}
-	logs = c.path("logs")
-	must(os.Mkdir(logs, 0o755))
+	c := newCluster(*folder)
+	logs = c.Logs()
 	log.SetFlags(0)
 	log.SetOutput(io.MultiWriter(os.Stdout, create("schedule.txt")))
 	tests[os.Args[1]](c)
 }
 
 func testFaults(c *cluster) {
-	var impossible []string
-	if c.hasVolumes = c.canMountImages(); !c.hasVolumes {
-		impossible = append(impossible, needingVolumes...)
-	}
-	if !*hasDigest {
-		impossible = append(impossible, needingDigest...)
-	}
-	n := &nemesis{cluster: c, random: rand.New(rand.NewPCG(*seed, 0)), chosen: chooseFaults(faults, *names, impossible)}
+	n := newNemesis(c, faults, tally{writes: 100, reads: 50})
 	found := n.underLoad(n.run)
-	conclude(fmt.Sprintf("seed %d, %d faults", *seed, n.count), found)
+	conclude(fmt.Sprintf("seed %d, %v", *seed, n.exercised), append(found, n.exercised.check(n.minimum)...))
 }
 
 // underLoad starts the cluster and its clients, disturbs them, and checks the history and the disks.
@@ -189,7 +157,7 @@ func conclude(run string, found []violation) {
 // compareDisks demands that all replicas become equal, and have the journal.
 func (c *cluster) compareDisks(path string, journal []int) []violation {
 	var problem error
-	if await(patience, func() bool {
+	if rig.Await(patience, func() bool {
 		problem = nil
 		first, _ := c.disk(nodes[0]).load(path)
 		for _, node := range nodes {

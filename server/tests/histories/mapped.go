@@ -148,6 +148,8 @@ func (m *mapped) start()                            { m.clients = startClients(*
 func (m *mapped) written(path string) time.Duration { return m.view(path).written }
 func (m *mapped) setCalm(is bool)                   { m.isCalm.Store(is) }
 
+func (*mapped) callsMin() tally { return tally{writes: 60, reads: 30} }
+
 // rush waits until the next round of calls is under way.
 func (*mapped) rush() { time.Sleep(tick - now()%tick + tick/3) }
 

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 // reload gives the running supervisors the address of one of these hosts for each node.
@@ -16,7 +18,7 @@ func (c *cluster) reload(at []string) {
 	each(supervisors, func(host string) {
 		// SIGHUP would end a process that has only just started.
 		mustAwait(host+" responds", func() bool {
-			_, err := c.quorateAt(c.path(host+".sock"), "repo", "list")
+			_, err := c.quorateAt([]string{host}, "repo", "list")
 			return err == nil
 		})
 		must(syscall.Kill(c.id(host), syscall.SIGHUP))
@@ -45,7 +47,7 @@ func withClone(node string) []string {
 func (n *nemesis) cloneNode(w cast) (any, func()) {
 	emptyDisk(n.disk(clone), w.random)
 	thaw := freeze(n.id(w.node), n.service(w.node))
-	mustRun(exec.Command("cp", "--archive", n.path(w.node)+"/.", n.path(clone)), "")
+	mustRun(exec.Command("cp", "--archive", n.Path(w.node)+"/.", n.Path(clone)), "")
 	thaw()
 	n.newBootID(clone)
 	n.startService(clone, n.sidecar(clone, w.node))
@@ -53,7 +55,7 @@ func (n *nemesis) cloneNode(w cast) (any, func()) {
 	n.reload(withClone(w.node))
 	return w.node, func() {
 		// The clone may be refused. If it counts as up to date, its own disk must have the writes.
-		n.recovers(reportLag + 5*time.Second)
+		n.recovers(rig.ReportLag + 5*time.Second)
 		n.end(clone, syscall.SIGKILL)
 		n.cloned = ""
 		n.reload(nodes)

@@ -3,12 +3,13 @@ package main
 import (
 	"errors"
 	"fmt"
-	"log"
 	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 // A subject is what the nemesis knows of the service and its clients.
@@ -19,6 +20,8 @@ type subject interface {
 	rush()
 	awaitWrites(paths ...string)
 	recovers(limit time.Duration) bool
+	// served counts the acknowledged calls so far.
+	served() tally
 }
 
 // reexecuted is the service of service.go, which runs on all replicas.
@@ -26,6 +29,7 @@ type reexecuted struct{ *nemesis }
 
 func (n reexecuted) primary(path string) string  { return n.clients.view(path).primary }
 func (n reexecuted) awaitWrites(paths ...string) { n.clients.awaitWrites(paths...) }
+func (n reexecuted) served() tally               { return n.clients.served() }
 
 // Its writes pause around their commit instead.
 func (reexecuted) rush() {}
@@ -40,24 +44,46 @@ type nemesis struct {
 	deck    []fault // so that each fault comes once before any comes again
 	count   int
 	cloned  string // the node whose address is that of the clone
+
+	minimum, exercised tally
 }
+
+// newNemesis takes all faults of the test, and the calls that must be acknowledged while it runs.
+func newNemesis(c *cluster, faults []fault, calls tally) *nemesis {
+	n := &nemesis{cluster: c, random: rand.New(rand.NewPCG(*seed, 0)), chosen: chooseFaults(faults), minimum: calls}
+	if c.hasVolumes = c.canMountImages(); !c.hasVolumes && hasAny(n.chosen, needingVolumes) {
+		rig.CannotRun(fmt.Sprint("these faults need loop devices and mkfs.ext4: ", needingVolumes))
+	}
+	if playsAllFaults() {
+		n.minimum.faults = faultsMin
+		n.minimum.takeovers = takeoversMin
+	} else {
+		// The named faults may disturb no primary.
+		n.minimum.faults = len(n.chosen)
+	}
+	n.minimum.faults = max(n.minimum.faults, *leastFaults)
+	return n
+}
+
+func playsAllFaults() bool { return *names == "" || *names == "all" }
 
 func (f fault) isIn(names []string) bool { return slices.Contains(names, f.name) }
 
-// chooseFaults leaves out those of the default faults that are impossible in this run.
-func chooseFaults(faults []fault, names string, impossible []string) (chosen []fault) {
-	if names == "" || names == "all" {
-		if len(impossible) > 0 {
-			log.Printf("not played, for lack of loop devices or a digest: %v", impossible)
-		}
+// chooseFaults returns the named faults, or all that apply to the service.
+func chooseFaults(faults []fault) (chosen []fault) {
+	var impossible []string
+	if !*hasDigest {
+		impossible = needingDigest
+	}
+	if playsAllFaults() {
 		return slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.isIn(impossible) })
 	}
-	for name := range strings.SplitSeq(names, ",") {
+	for name := range strings.SplitSeq(*names, ",") {
 		i := slices.IndexFunc(faults, func(f fault) bool { return f.name == name })
 		if i < 0 {
 			must(fmt.Errorf("there is no fault %q: faults.go and files_faults.go list them", name))
 		} else if faults[i].isIn(impossible) {
-			must(fmt.Errorf("the fault %q is impossible, for lack of loop devices or a digest", name))
+			must(fmt.Errorf("the fault %q needs a service with a digest", name))
 		}
 		chosen = append(chosen, faults[i])
 	}
@@ -89,8 +115,11 @@ func (n *nemesis) deal() (round []fault) {
 	return round
 }
 
+// run plays faults for the given time, and beyond it until the minimum is reached. So a slow machine takes longer, and tests no less.
 func (n *nemesis) run() {
-	for end := now() + time.Duration(*seconds)*time.Second; now() < end || n.count < *leastFaults; {
+	before := n.total()
+	end := now() + time.Duration(*seconds)*time.Second
+	for now() < end || n.count < n.minimum.faults || !n.exercised.reaches(n.minimum) && now() < end+overtimeMax {
 		round := n.deal()
 		if rests := n.random.IntN(2) == 0; hasAny(round, losingData) || hasAny(round, solitary) {
 			n.mustRecover()
@@ -102,6 +131,7 @@ func (n *nemesis) run() {
 		}
 		n.inflict(round)
 		time.Sleep(time.Duration(n.random.Int64N(int64(time.Second))))
+		n.exercised = n.total().since(before)
 	}
 }
 
@@ -145,9 +175,6 @@ func (n *nemesis) cast() cast {
 	return w
 }
 
-// reportLag is how long quorate may go on calling a replica up to date that is not.
-const reportLag = 10 * time.Second
-
 // recovers waits until each repository has taken a new write, all disks are equal up to that, and quorate calls all replicas up to date.
 // It ends the run if quorate says so about disks that differ: a later fault could repair them unseen.
 func (n reexecuted) recovers(limit time.Duration) bool {
@@ -155,9 +182,8 @@ func (n reexecuted) recovers(limit time.Duration) bool {
 	lastCredible := began
 	values := map[string]int{}
 	defer n.clients.isCalm.Store(false)
-	return await(limit, func() bool {
-		// On a busy machine, primaries under load keep dropping replicas for being slow.
-		n.clients.isCalm.Store(now()-began > 5*time.Second)
+	return rig.Await(limit, func() bool {
+		n.clients.isCalm.Store(now()-began > rig.ShedLoadAfter)
 		records := n.records()
 		var problem error
 		isWhole := true
@@ -173,7 +199,7 @@ func (n reexecuted) recovers(limit time.Duration) bool {
 		}
 		if problem == nil {
 			lastCredible = now()
-		} else if now()-lastCredible > reportLag {
+		} else if now()-lastCredible > rig.ReportLag {
 			must(fmt.Errorf("all replicas count as up to date, but %w", problem))
 		}
 		return isWhole && problem == nil

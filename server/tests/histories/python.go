@@ -8,17 +8,18 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"time"
 )
 
-var python = flag.String("python", "python3", "the interpreter that has programs/requirements.txt")
+var python = flag.String("python", "python3", "the interpreter that has scripts/requirements.txt")
 
 func pythonCommand(script string, arguments ...string) []string {
 	path, err := filepath.Abs(filepath.Join("programs", script))
 	must(err)
-	return append([]string{*python, "-B", path}, arguments...)
+	return append([]string{*python, "-X", "pycache_prefix=" + os.Getenv("PYTHONPYCACHEPREFIX"), path}, arguments...)
 }
 
 type temporal struct{ pythonClient }
@@ -52,6 +53,9 @@ type pythonClient struct {
 	// Complete when it has ended.
 	acknowledged, stored []fact
 }
+
+// The scripts read their writes back only at the end.
+func (*pythonClient) callsMin() tally { return tally{writes: 10} }
 
 // The scripts' pace is fixed.
 func (*pythonClient) rush()        {}

@@ -3,17 +3,15 @@ package main
 // Records what `status` says at each supervisor, and compares it with what clients have experienced.
 
 import (
-	"context"
-	"encoding/json"
 	"fmt"
 	"io"
-	"net"
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -42,7 +40,7 @@ type report struct {
 func (r report) readAt() time.Duration { return r.asked - time.Duration(r.AgeMs)*time.Millisecond }
 
 // isCurrent is whether the supervisor runs, gets the CPU, and reaches the database.
-func (r report) isCurrent() bool { return r.Source == "memory" && r.done-r.readAt() < 2*prompt }
+func (r report) isCurrent() bool { return r.Source == "memory" && r.done-r.readAt() < rig.ReportAgeMax }
 
 func (r report) saysWritable() bool {
 	return r.Data.Headline == fmt.Sprintf("%d repositories can be written.", len(repositories))
@@ -68,17 +66,10 @@ type monitor struct {
 func (c *cluster) startMonitor(file io.Writer) *monitor {
 	m := &monitor{}
 	for _, supervisor := range supervisors {
-		dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", c.path(supervisor+".sock"))
-		}
-		client := &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}, Timeout: deadline}
 		m.running.Go(func() {
 			for ; !m.stopped.Load(); time.Sleep(prompt / 2) {
 				r := report{supervisor: supervisor, asked: now()}
-				if response, err := client.Get("http://localhost/api/v1/status"); err == nil {
-					_ = json.NewDecoder(response.Body).Decode(&r)
-					response.Body.Close()
-				}
+				_ = c.Get(supervisor, "status", deadline, &r)
 				r.done = now()
 
 				m.mu.Lock()

@@ -11,6 +11,8 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -68,7 +70,7 @@ func (n *nemesis) stopServiceDuringWrite(w cast) (any, func()) {
 	d.unset(isHolding)
 	d.set(holdsWrites)
 	// Other faults may keep all writes away.
-	await(2*time.Second, func() bool { return d.isSet(isHolding) })
+	rig.Await(2*time.Second, func() bool { return d.isSet(isHolding) })
 	d.unset(holdsWrites)
 	return w.node, n.endService(w.node, syscall.SIGTERM)
 }

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"quorate.test/server/tests/rig"
 )
 
 var (
@@ -82,8 +84,7 @@ func (n *nemesis) restart(host string) {
 }
 
 func (n *nemesis) lead(node string) {
-	// A switchover needs an up-to-date replica, and on a busy machine the full load keeps dropping it.
-	calming := time.AfterFunc(5*time.Second, func() { n.clients.isCalm.Store(true) })
+	calming := time.AfterFunc(rig.ShedLoadAfter, func() { n.clients.isCalm.Store(true) })
 	for _, path := range repositories {
 		n.switchover(path, node)
 	}

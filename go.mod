@@ -1,4 +1,5 @@
-module quorate.test/histories
+// The rig for real processes, and the tests and the benchmark that run on it. The node library is a module of its own: nodes/go.
+module quorate.test
 
 go 1.26.0
 
@@ -20,7 +21,13 @@ require (
 	github.com/grpc-ecosystem/grpc-gateway/v2 v2.29.0 // indirect
 	go.etcd.io/etcd/client/pkg/v3 v3.7.5 // indirect
 	go.uber.org/multierr v1.11.0 // indirect
+	golang.org/x/arch v0.34.0
 	golang.org/x/net v0.64.0 // indirect
 	golang.org/x/text v0.44.0 // indirect
 	google.golang.org/genproto/googleapis/api v0.0.0-20260921155816-b14227669459 // indirect
+)
+
+ignore (
+	./target
+	node_modules
 )

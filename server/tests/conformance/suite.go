@@ -1,0 +1,62 @@
+package main
+
+// Runs the suite's cases against one address.
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"quorate.test/server/tests/rig"
+)
+
+// somePassed matches the summary of a run that has not skipped everything.
+var somePassed = regexp.MustCompile(`(?m)^[1-9]\d* passed`)
+
+// patterns returns the lines of a file that names cases.
+func patterns(file string) []string {
+	text, err := os.ReadFile(file)
+	must(err)
+	return strings.Split(string(text), "\n")
+}
+
+// suite returns whether the selected cases pass.
+func suite(report io.Writer, address string, flags ...string) bool {
+	command := []string{"timeout", "120", tool("connectconformance"), "--mode", "server", "--conf", "features.yaml"}
+	output, err := rig.Command(slices.Concat(command, flags, []string{"--", tool("announce"), address})...).CombinedOutput()
+	fmt.Fprint(report, string(output))
+	return err == nil && somePassed.Match(output)
+}
+
+// check returns whether all cases pass that are not skipped.
+func (c cluster) check(address string, skipped []string, flags ...string) bool {
+	// A file of patterns replaces those on the command line.
+	file := c.Path("skipped.txt")
+	apart := []string{rig.ConformanceTimedCases, rig.ConformanceSlowCases}
+	must(os.WriteFile(file, []byte(strings.Join(slices.Concat(skipped, apart), "\n")), 0o600))
+	fmt.Println("==", c.name)
+	passes := suite(os.Stdout, address, append(flags, "--parallel", "8", "--skip", "@"+file)...)
+
+	if !slices.Contains(skipped, rig.ConformanceTimedCases) {
+		passes = c.checkTimed(address) && passes
+	}
+	fmt.Printf("== %s: %s\n", c.name, rig.ConformanceSlowCases)
+	passes = suite(os.Stdout, address, "--parallel", "8", "--run", rig.ConformanceSlowCases) && passes
+	if !passes {
+		rig.ShowLogs(os.Stdout, c.Logs())
+	}
+	return passes
+}
+
+func (c cluster) checkTimed(address string) bool {
+	for attempt := range rig.ConformanceTimedAttempts {
+		fmt.Printf("== %s: %s, attempt %d\n", c.name, rig.ConformanceTimedCases, attempt+1)
+		if suite(os.Stdout, address, "--parallel", "1", "--run", rig.ConformanceTimedCases) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,103 @@
+package rig
+
+// Every allowance that the tests on this rig make for a busy machine. Each hides a weakness of quorate under load, and is to be deleted
+// with that weakness. The drills have none.
+//
+// These cannot import this file:
+//   - histories/libraries runs two languages at a time. It hides that four clusters of a debug build on two cores do not stay in sync.
+//   - examples/counters/test retries `quorate verify`, as RetryVerify does.
+//   - That test and clients/test run `quorate dev`, whose debug build relaxes the probes.
+
+import "time"
+
+// Patience bounds each wait of the histories. It hides any recovery that takes less.
+const Patience = 2 * time.Minute
+
+// HistoryProbes are the histories' settings. They hide that with the defaults a busy machine has no healthy nodes.
+const HistoryProbes = `health.timeout = "1s"
+health.connect_timeout = "1s"
+health.stall_limit = "2s"
+health.sidecar_timeout = "2s"`
+
+// FilesProbes make up for the sidecar_timeout of HistoryProbes, which few faults would outlast. They hide how the default detects faults.
+const FilesProbes = `health.interval = "300ms"
+health.fall = 2`
+
+// ShedLoadAfter is how long a recovery or a switchover may take under the full load. Then the histories stop all clients of a repository
+// but one: 8 of 9, and with etcd 11 of 12. It hides that primaries under load keep dropping replicas for being slow.
+const ShedLoadAfter = 5 * time.Second
+
+// ClientBackoff is the longest pause of a history's client after a call. It hides what steady load does to a cluster that is slow already.
+func ClientBackoff(latency time.Duration) time.Duration { return min(4*latency, 2*time.Second) }
+
+// RetryOperation retries `repo add`, `switchover` or `repo resync` on any error, until it succeeds or shows its effect. It hides
+// operations that time out, that are refused because their replica was just dropped, or that fail although they took effect.
+func RetryOperation(attempt func() error, hasTakenEffect func() bool) (err error) {
+	if Await(Patience, func() bool {
+		err = attempt()
+		return err == nil || hasTakenEffect()
+	}) {
+		return nil
+	}
+	return err
+}
+
+// RetryVerify retries `quorate verify` on any error. It hides that a replica is dropped without a fault, and then not compared.
+func RetryVerify(attempt func() error) error {
+	return RetryOperation(attempt, func() bool { return false })
+}
+
+// RetryFinalCall retries the last writes and reads of a history. It hides calls that fail after the cluster has recovered.
+func RetryFinalCall(succeeds func() bool) bool { return Await(Patience, succeeds) }
+
+// ExcuseOutdatedMajority demands no writes of the two nodes that return from a power cut, if one of them counts as outdated. It hides that
+// a replica is dropped for being slow, after which a majority does not suffice.
+const ExcuseOutdatedMajority = true
+
+// ReportLag is how long quorate may call a replica up to date whose disk is not. It hides late reports of dropped replicas.
+const ReportLag = 10 * time.Second
+
+// ReportAgeMax is the age from which a status is not compared with what clients saw. It hides wrong reports of a starved supervisor.
+const ReportAgeMax = 2 * time.Second
+
+// HeldWritesMin is how many of four concurrent writes must reach their handlers on the node that histories/libraries disturbs. It hides
+// writes that take seconds to get there, or bypass a replica that was dropped.
+const HeldWritesMin = 1
+
+// ConformanceProbes are the conformance suite's settings. They hide failovers and recusals without a fault.
+const ConformanceProbes = `health = { timeout = "10s", connect_timeout = "10s", stall_limit = "10s", sidecar_timeout = "0s" }
+consensus = { vote_ttl = "60s", voter_ttl = "60s" }`
+
+// ConformanceHold hides that sidecars throttle a repository for its service's errors, until calls wait for longer than the default.
+const ConformanceHold = `router.hold = "60s"`
+
+// ConformanceKeepsPrimary hides that errors which clients ask for cause failovers.
+const ConformanceKeepsPrimary = "router.replace_failing_primary = false"
+
+// ConformanceSidecarFlags hide the cost of the suite's hundred ambiguous statuses: for each a failover, unless there is a digest, and a wait
+// for the handler. A constant digest would not count.
+var ConformanceSidecarFlags = []string{"--digest", "printenv QUORATE_PATH", "--handler-timeout", "10ms"}
+
+// ConformanceServiceFlags hide from the suite that sidecars give each write a deadline which no client has set.
+var ConformanceServiceFlags = []string{"-hide-sidecar-deadline"}
+
+// ConformanceCLIFlags hide that `repo add` can outlast the CLI's default timeout.
+var ConformanceCLIFlags = []string{"--timeout", "60"}
+
+// ConformanceWarmUp is how long the suite's simplest case is retried before the others run. It hides failures of a repository's first calls.
+const ConformanceWarmUp = time.Minute
+
+// ConformanceTimedCases run one at a time, with ConformanceTimedAttempts. That hides calls that take over half a second to reach their
+// node. A router that drops or changes a deadline fails in each attempt.
+const (
+	ConformanceTimedCases    = "Deadline Propagation/**"
+	ConformanceTimedAttempts = 3
+)
+
+// ConformanceSlowCases run last. That hides that writes whose clients have given up go on, and hold up all others of their repository.
+const ConformanceSlowCases = "Timeouts/**"
+
+// CountingProbes keep probes out of the benchmark's -counts. They also hide that a node which the counting slows is voted down.
+const CountingProbes = `health = { sidecar_timeout = "0s", interval = "5s", timeout = "4s", connect_timeout = "4s" }
+consensus.voter_ttl = "30s"
+consensus.vote_ttl = "30s"`
