@@ -1,5 +1,5 @@
 # /etc/patroni/config.yml, equal on all three machines. Names, addresses and passwords are in /etc/patroni_env.conf:
-# see docs/operations/database.md. examples/notes/patroni_drill.py runs this file unchanged.
+# see docs/operations/database.md. server/tests/drills runs this file unchanged.
 scope: quorate
 
 bootstrap:

@@ -1,18 +1,22 @@
-"""The service for the drills. It records imports, and files in $NODE make it misbehave."""
+"""The service of examples/notes for the drills. It records imports, and files in $NODE make it misbehave."""
 
 import os
 import signal
 import time
+from collections.abc import Iterator
 from itertools import chain, islice
 from pathlib import Path
 
+import grpc
+import notes_pb2 as pb
 import service
+import snapshot_pb2 as snap
 
 NODE = Path(os.environ["NODE"])
 insert, stamp, restore = service.Store.insert, service.stamp, service.Snapshots.Import
 
 
-def faulty_insert(store, tenant, notes, context):
+def faulty_insert(store: service.Store, tenant: str, notes: list[pb.Note], context: grpc.ServicerContext) -> None:
     if notes[0].body.startswith(b"slow"):
         time.sleep(5)
     insert(store, tenant, notes, context)
@@ -23,14 +27,16 @@ def faulty_insert(store, tenant, notes, context):
         time.sleep(5)
 
 
-def faulty_stamp(note, context, index=0):
+def faulty_stamp(note: pb.Note, context: grpc.ServicerContext, index: int = 0) -> pb.Note:
     stamp(note, context, index)
     if note.body.startswith(b"clock") and (NODE / "clock").exists():
         note.created_ms = int(time.time() * 1000)
     return note
 
 
-def recorded_import(snapshots, requests, context):
+def recorded_import(
+    snapshots: service.Snapshots, requests: Iterator[snap.ImportRequest], context: grpc.ServicerContext
+) -> snap.ImportReply:
     first = list(islice(requests, 1))  # A sidecar that starts sends none, to see whether the method exists.
     with (NODE / "imports").open("a") as file:
         file.write("\n" * len(first))
@@ -40,6 +46,8 @@ def recorded_import(snapshots, requests, context):
     return reply
 
 
-service.Store.insert, service.stamp, service.Snapshots.Import = faulty_insert, faulty_stamp, recorded_import
+service.stamp = faulty_stamp
+service.Store.insert = faulty_insert  # type: ignore[assignment]
+service.Snapshots.Import = recorded_import  # type: ignore[assignment]
 (NODE / "pid").write_text(str(os.getpid()))
 service.main()
