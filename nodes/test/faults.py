@@ -10,6 +10,7 @@ replicas do not become equal afterwards.
 from __future__ import annotations
 
 import argparse
+import os
 import random
 import re
 import shutil
@@ -23,6 +24,7 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
+from allowances import WELL_WITHIN
 from api.blobs_pb2 import ListRequest
 from calls import BLOBS, Failed, check, encoded, eventually
 from clients import Client, Seen
@@ -32,8 +34,9 @@ from supervisors import Supervisor
 
 CLIENTS = 6
 PROGRESS_EVERY = 30
-# A replica whose copy failed is copied again after pauses of up to some minutes.
-WELL_WITHIN = 180
+# What a run must have exercised. Faults go on until there were enough.
+FAULTS_MIN = 4
+CALLS_MIN = 50
 
 
 class Faults:
@@ -72,9 +75,11 @@ class Faults:
             self.primary_moved,
             self.supervisor_killed,
         ]
-        if shutil.which("ss"):
+        if shutil.which("ss") and os.geteuid() == 0:
             faults.append(self.connections_cut)
-        while time.monotonic() < until:
+        else:
+            print("not played: resetting connections needs ss and root", flush=True)
+        while time.monotonic() < until or self.played.total() < FAULTS_MIN:
             fault = self.chance.choice(faults)
             fault()
             self.played[fault.__name__.replace("_", " ")] += 1
@@ -95,8 +100,8 @@ class Faults:
 
     def connections_cut(self) -> None:
         """Resets all connections of a node, as a firewall may do. Needs root."""
-        port = self.chance.choice(self.servers).address.rpartition(":")[2]
-        ends = f"( sport = :{port} or dport = :{port} )"
+        address = self.chance.choice(self.servers).address
+        ends = f"( src {address} or dst {address} )"
         subprocess.run(["ss", "--kill", "--tcp", "state", "established", ends], capture_output=True, check=False, timeout=10)
 
     def node_emptied(self) -> None:
@@ -182,6 +187,8 @@ def play(faults: Faults, lasting: int) -> None:
             thread.join()
     faults.wait_until_well()
     faults.check_replicas()
+    for kind in ("writes", "reads"):
+        check(faults.seen.counts[kind] >= CALLS_MIN, f"fewer than {CALLS_MIN} {kind} were acknowledged")
 
 
 def main() -> int:

@@ -17,17 +17,21 @@ from calls import CHANNEL_OPTIONS, HEALTH, Answer, Failed, Message, Metadata, ca
 
 START_WITHIN = 30
 STOP_WITHIN = 10
+# UDP sockets, each of which reserves the TCP port of its number against other runs and other servers of this run.
+_reservations: list[socket.socket] = []
 
 
 def free_port() -> int:
     """A port below those that the system gives to outgoing connections: none of them can take it while its server is dead."""
     for _ in range(1000):
         port = random.SystemRandom().randrange(20000, 32000)
-        with socket.socket() as probe:
+        with socket.socket() as probe, socket.socket(type=socket.SOCK_DGRAM) as reservation:
             try:
+                reservation.bind(("127.0.0.1", port))
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
+            _reservations.append(reservation.dup())
             return port
     raise Failed("no port between 20000 and 32000 is free")
 

@@ -9,6 +9,7 @@ from functools import partial
 
 import grpc
 
+from allowances import OVERTAKING_ATTEMPTS
 from calls import Answer, check, eventually
 from cluster import Cluster, blobs, check_equal
 from peer import delay
@@ -134,8 +135,7 @@ def two_primaries_that_forward_to_each_other_do_not_wait(cluster: Cluster) -> No
 def a_former_primary_takes_writes_while_its_own_is_being_forwarded(cluster: Cluster) -> None:
     slow = cluster.peer("slow")
     took: list[str] = []
-    # A busy machine may be late once.
-    for _ in range(4):
+    for _ in range(OVERTAKING_ATTEMPTS):
         repository = cluster.repository()
         repository.put("a", b"1", replicas=[cluster.g2, slow], copies=3).by("g1", "g2", "slow")
         seen, slow.before["Put"] = len(slow.received("Put")), delay(0.45)

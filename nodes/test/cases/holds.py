@@ -6,13 +6,12 @@ import time
 
 import grpc
 
+from allowances import SOON
 from api.fence_pb2 import HoldReply
 from calls import Answer, check
 from cluster import Cluster, check_equal
 from peer import delay
 
-# A call that is not held back ends sooner than this, also on a busy machine.
-SOON = 0.4
 HELD_MS = 800
 
 

@@ -20,24 +20,16 @@ from pathlib import Path
 import grpc
 import yaml
 
-from kubelet import ADDRESSES, NETWORK, PORTS, TIMEOUT, Job, Pod, run, wait
+from allowances import CLI_FLAGS, DRAIN_MAY_FAIL, SETTINGS, TIMEOUT
+from kubelet import ADDRESSES, NETWORK, PORTS, Job, Pod, run, wait
 
 HELM = Path(__file__).resolve().parents[1]
 SOURCE = HELM.parents[1]
 TENANTS = ["a", "b", "c"]
 SETTLE = 2
 BEGAN = time.monotonic()
-# Long timeouts for a loaded machine, and a short time until /readyz reports a database outage.
-SETTINGS = {
-    "HEALTH__TIMEOUT": "3s",
-    "HEALTH__CONNECT_TIMEOUT": "3s",
-    "HEALTH__STALL_LIMIT": "10s",
-    "HEALTH__SIDECAR_TIMEOUT": "0s",
-    "CONSENSUS__VOTE_TTL": "30s",
-    "CONSENSUS__VOTER_TTL": "30s",
-    "ROUTER__HOLD": "100s",
-    "FEED__FAILSAFE_TTL": "2s",
-}
+# A short time until /readyz reports a database outage.
+ENVIRONMENT = SETTINGS | {"FEED__FAILSAFE_TTL": "2s"}
 
 
 def say(text):
@@ -45,7 +37,7 @@ def say(text):
 
 
 def template(*values, check=True):
-    env = json.dumps([{"name": f"QUORATE_{key}", "value": value} for key, value in SETTINGS.items()])
+    env = json.dumps([{"name": f"QUORATE_{key}", "value": value} for key, value in ENVIRONMENT.items()])
     values = (f"supervisors.env={env}", "nodes.drainSeconds=5", f"settleSeconds={SETTLE}", *values)
     flags = [f"--set-json={value}" if value.endswith("]") else f"--set={value}" for value in values]
     return run("helm", "template", "notes", "quorate", "-n", "shop", "-f", "notes.yaml", *flags, cwd=HELM, check=check)
@@ -104,7 +96,7 @@ class Cluster:
     def quorate(self, line, supervisor=None, check=True):
         supervisor = supervisor or next(pod for pod in self.supervisors if pod.is_endpoint)
         server = supervisor.local("/run/quorate/quorate.sock")
-        return run(self.binary, "--server", server, "--timeout=60", *line.split(), env=self.env, check=check).stdout
+        return run(self.binary, "--server", server, *CLI_FLAGS, *line.split(), env=self.env, check=check).stdout
 
     def is_drained(self, pod):
         return json.loads(self.quorate(f"undrain {pod.name} --dry-run -o json"))["data"]["changes"]
@@ -211,8 +203,7 @@ def rolling_update(cluster):
     for i in (2, 1, 0):
         node, supervisor = cluster.nodes[i], cluster.supervisors[i]
         hook = supervisor.pre_stop()
-        # As for kubelet, the exit code does not matter: it is also 1 if a replica lags just after the handover.
-        node.pre_stop().wait(TIMEOUT)
+        assert node.pre_stop().wait(TIMEOUT) == 0 or DRAIN_MAY_FAIL
         wait(f"{node.name} has handed over", lambda node=node: not cluster.primaries(node))
         node.terminate()
         cluster.write("a")
@@ -248,7 +239,7 @@ def readiness_sees_a_drain_at_once(cluster):
     Path(pod.local("/run/quorate/started")).write_text(f"{int(time.time()) + TIMEOUT}\n")
     for supervisor in cluster.supervisors:
         cluster.quorate(f"node {pod.name}", supervisor)
-    cluster.quorate(f"drain {pod.name} --yes", cluster.supervisors[-1], check=False)
+    cluster.quorate(f"drain {pod.name} --yes", cluster.supervisors[-1], check=not DRAIN_MAY_FAIL)
     assert not pod.probe("readiness"), f"{pod.name} is ready although it is drained"
     cluster.quorate(f"undrain {pod.name} --yes")
     pod.until_ready()
@@ -306,14 +297,6 @@ def database_outage(cluster):
     say("without the database, routers stay ready and nodes do not")
 
 
-def can_mount() -> bool:
-    if os.geteuid() == 0 and Path("/dev/fuse").exists():
-        return True
-    assert "CI" not in os.environ, "replicating files needs root and /dev/fuse"
-    say("not tested: replicating files needs root and /dev/fuse")
-    return False
-
-
 def files(cluster: Cluster) -> None:
     """The program is the binary's own blob service, which any user can run."""
     command = ["/opt/quorate/quorate", "storage", "--plain", "--name=any", "--listen={listen}", "--data={dir}"]
@@ -332,7 +315,7 @@ def files(cluster: Cluster) -> None:
         metadata = [("quorate-path", "main")]
         channel.unary_unary("/quorate.blobs.v1.Blobs/Put")(key + data, TIMEOUT, metadata)
         [primary] = [pod for pod in cluster.nodes if pod.name == cluster.quorate("primary main").split()[0]]
-        primary.pre_stop().wait(TIMEOUT)
+        assert primary.pre_stop().wait(TIMEOUT) == 0 or DRAIN_MAY_FAIL
         primary.terminate()
         assert channel.unary_unary("/quorate.blobs.v1.Blobs/Get")(key, TIMEOUT, metadata) == key + data
     say("with nodes.files, a write outlives its primary's pod")
@@ -394,11 +377,13 @@ def main():
         database_outage(cluster)
         cluster.stop()
         systemd_unit(cluster, "quorate-sidecar.service")
-    if can_mount():
-        with new_cluster() as cluster:
-            files(cluster)
-            cluster.stop()
-            systemd_unit(cluster, "files.conf", SERVICE_COMMAND="true {dir} {listen}")
+    if os.geteuid() != 0 or not Path("/dev/fuse").exists():
+        say("not tested: replicating files needs root and /dev/fuse")
+        sys.exit(77)
+    with new_cluster() as cluster:
+        files(cluster)
+        cluster.stop()
+        systemd_unit(cluster, "files.conf", SERVICE_COMMAND="true {dir} {listen}")
 
 
 if __name__ == "__main__":

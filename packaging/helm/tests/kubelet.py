@@ -7,12 +7,13 @@ import shutil
 import subprocess
 import time
 
+from allowances import PROBE_TIMEOUT, TIMEOUT
+
 # Each run has addresses of its own.
 NETWORK = f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}"
 HOSTS = [f"notes-{kind}-{i}" for kind in ("supervisor", "node") for i in range(4)]
 ADDRESSES = {name: f"{NETWORK}.{i}" for i, name in enumerate(HOSTS, 1)}
 PORTS = {2305: 27305, 8470: 27470, 8471: 27471, 8480: 27480}
-TIMEOUT = 120
 CAPTURE = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
 
 
@@ -98,7 +99,7 @@ class Pod:
 
     def get(self, path, port):
         [number] = [p["containerPort"] for p in self.container["ports"] if p["name"] == port]
-        connection = http.client.HTTPConnection(self.address, PORTS[number], timeout=30)
+        connection = http.client.HTTPConnection(self.address, PORTS[number], timeout=PROBE_TIMEOUT)
         try:
             connection.request("GET", path)
             return connection.getresponse().status == 200
