@@ -110,17 +110,19 @@ impl<'a> Scope<'a> {
 
 pub(super) struct Names<'a> {
     described: &'a Value,
-    /// The path of each public item of the crate, by id: the shortest one.
+    /// The path of each public item of the crate, by id.
     public: BTreeMap<String, &'a str>,
 }
 
 impl<'a> Names<'a> {
-    pub(super) fn new(described: &'a Value, found: &'a BTreeMap<String, Value>) -> Names<'a> {
+    /// An item is named by its shortest path in the first of these tables that has it.
+    pub(super) fn new(described: &'a Value, tables: &[&'a BTreeMap<String, Value>]) -> Names<'a> {
         let mut public: BTreeMap<String, &str> = BTreeMap::new();
-        for (path, id) in found {
-            let known = public.entry(id.to_string()).or_insert(path);
-            if path.len() < known.len() {
-                *known = path;
+        for &table in tables {
+            let mut paths: Vec<_> = table.iter().collect();
+            paths.sort_by_key(|(path, _)| path.len());
+            for (path, id) in paths {
+                public.entry(id.to_string()).or_insert(path);
             }
         }
         Names { described, public }

@@ -3,10 +3,14 @@
 use super::{
     is_hidden, list_of,
     names::{Names, Scope, tuple},
-    public_items, text, variant,
+    paths::Paths,
+    text, variant,
 };
 use serde_json::Value;
-use std::{collections::BTreeSet, fmt::Write as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
 
 /// May get fields, although programs could name all of them: see the rule in `CONTRIBUTING.md`.
 const MAY_GROW: &str = "quorate::Config";
@@ -20,47 +24,54 @@ const UNUSED_TRAITS: [&str; 4] = [
     "utoipa::__dev::ComposeSchema",
 ];
 
-/// Writes the list of a crate.
-pub(super) fn list(described: &Value, library: &str) -> String {
-    let found = public_items(described, library);
-    let names = Names::new(described, &found);
-    let (mut text, mut uses) = (super::HEAD.to_owned(), [String::new(), String::new(), String::new(), String::new()]);
-    let [functions, shapes, implemented, traits] = &mut uses;
-    let mut listed = BTreeSet::new();
-    for (path, id) in &found {
-        let _ = writeln!(text, "use {path} as _;");
-        let Some((item, kind, inner)) = names.item(id) else { continue };
+/// The statements of a crate, one on each line.
+#[derive(Default)]
+pub(super) struct Listing {
+    /// The statements that a release promises.
+    pub(super) listed: String,
+    /// The statements for each hidden type, by path, in case a documented signature uses it. They leave out its methods.
+    pub(super) hidden: BTreeMap<String, String>,
+}
+
+pub(super) fn list(described: &Value, library: &str) -> Listing {
+    let paths = Paths::of(described, library);
+    let names = Names::new(described, &[&paths.documented, &paths.hidden]);
+    // The documentation shows no implementation of a trait that names a hidden item.
+    let documented_names = Names::new(described, &[&paths.documented]);
+
+    let mut listing = Listing::default();
+    for (path, id) in paths.documented.iter().chain(&paths.hidden) {
+        let is_documented = paths.documented.contains_key(path);
+        let into = if is_documented { &mut listing.listed } else { listing.hidden.entry(path.clone()).or_default() };
+        let _ = writeln!(into, "use {path} as _;");
+
         // An item with several paths needs only one description.
-        if !listed.insert(id.to_string()) {
-            continue;
-        }
-        let path = names.preferred(id);
+        let Some((item, kind, inner)) = names.item(id).filter(|_| names.preferred(id) == path) else { continue };
         match kind {
-            "function" => function(&names, path, inner, &[], "", functions),
+            "function" => function(&names, path, inner, &[], "", into),
             "constant" => {
                 let ty = names.ty(&inner["type"], Scope::of(""));
-                let _ = writeln!(shapes, "    let _: {} = {path};", ty.as_deref().unwrap_or("_"));
+                let _ = writeln!(into, "let _: {} = {path};", ty.as_deref().unwrap_or("_"));
             }
             "struct" | "enum" => {
-                methods(&names, inner, functions);
-                shape(&names, path, (item, kind, inner), shapes);
-                implementations(&names, path, id, inner, implemented);
+                shape(&names, path, (item, kind, inner), into);
+                implementations(&documented_names, path, id, inner, into);
+                if is_documented {
+                    methods(&names, inner, into);
+                }
             }
-            "trait" => trait_(&names, path, inner, traits),
+            "trait" if is_documented => trait_(&names, path, inner, into),
             _ => {}
         }
     }
-    for (name, body) in ["functions", "fields_and_variants", "implemented_traits", "traits"].iter().zip(&uses) {
-        let _ = write!(text, "\nfn {name}() {{\n{body}}}\n");
-    }
-    text
+    listing
 }
 
 /// All inherent methods and constants of a type.
 fn methods(names: &Names<'_>, of: &Value, into: &mut String) {
     for implementation in list_of(&of["impls"]).filter_map(|id| names.item(id)) {
-        let (_, _, implementation) = implementation;
-        if !implementation["trait"].is_null() {
+        let (block, _, implementation) = implementation;
+        if !implementation["trait"].is_null() || is_hidden(block) {
             continue;
         }
         let Some(own) = names.ty(&implementation["for"], Scope::of("")) else { continue };
@@ -72,7 +83,7 @@ fn methods(names: &Names<'_>, of: &Value, into: &mut String) {
             if kind == "function" {
                 function(names, &path, inner, &[&implementation["generics"]], &own, into);
             } else if kind == "assoc_const" && list_of(&implementation["generics"]["params"]).next().is_none() {
-                let _ = writeln!(into, "    let _ = {path};");
+                let _ = writeln!(into, "let _ = {path};");
             }
         }
     }
@@ -82,9 +93,9 @@ fn methods(names: &Names<'_>, of: &Value, into: &mut String) {
 fn function(names: &Names<'_>, path: &str, function: &Value, outer: &[&Value], own: &str, into: &mut String) {
     let called = call(names, path, function, outer, own, &[]);
     let _ = match called {
-        Some(called) => writeln!(into, "    {{ {called} }}"),
+        Some(called) => writeln!(into, "{{ {called} }}"),
         // A type of its signature has no public name.
-        None => writeln!(into, "    let _ = {path};"),
+        None => writeln!(into, "let _ = {path};"),
     };
 }
 
@@ -134,23 +145,23 @@ fn shape(names: &Names<'_>, path: &str, (item, kind, inner): (&Value, &str, &Val
         }
         arms.extend(fields(names, path, item, &inner["kind"]));
     } else {
-        for (variant, _, inner) in list_of(&inner["variants"]).filter_map(|id| names.item(id)) {
+        let variants = list_of(&inner["variants"]).filter_map(|id| names.item(id));
+        let (hidden, documented): (Vec<_>, Vec<_>) = variants.partition(|(variant, ..)| is_hidden(variant));
+        for (variant, _, inner) in documented {
             let path = format!("{path}::{}", text(&variant["name"]));
             arms.push(
                 fields(names, &path, variant, &inner["kind"]).unwrap_or_else(|| format!("{path} {{ .. }} => {{}}")),
             );
         }
-        if is_open(item) || inner["has_stripped_variants"] == true {
+        if is_open(item) || inner["has_stripped_variants"] == true || !hidden.is_empty() {
             arms.push("_ => {}".to_owned());
         }
     }
     if !arms.is_empty() {
         let (parameters, own) = (bracketed(&parameters), bracketed(&own));
         let arms = arms.join(" ");
-        let _ = writeln!(
-            into,
-            "    {{ fn take{parameters}(it: &mut {path}{own}){conditions} {{ match it {{ {arms} }} }} }}"
-        );
+        let _ =
+            writeln!(into, "{{ fn take{parameters}(it: &mut {path}{own}){conditions} {{ match it {{ {arms} }} }} }}");
     }
 }
 
@@ -171,7 +182,8 @@ fn fields(names: &Names<'_>, path: &str, item: &Value, kind: &Value) -> Option<S
     let (mut patterns, mut bound, mut types) = (Vec::new(), Vec::new(), Vec::new());
     let mut rest = is_open(item) || inner["has_stripped_fields"] == true || path == MAY_GROW;
     for (position, id) in list_of(ids).enumerate() {
-        let Some((field, _, ty)) = names.item(id).filter(|(field, ..)| field["visibility"] != "crate") else {
+        let field = names.item(id).filter(|(field, ..)| field["visibility"] != "crate" && !is_hidden(field));
+        let Some((field, _, ty)) = field else {
             rest = true;
             continue;
         };
@@ -212,11 +224,11 @@ fn implementations(names: &Names<'_>, path: &str, id: &Value, of: &Value, into: 
     }
     let all = all.into_iter().collect::<Vec<_>>().join(" + ");
     if !all.is_empty() {
-        let _ = writeln!(into, "    {{ fn is<T: {all}>() {{}} is::<{path}>(); }}");
+        let _ = writeln!(into, "{{ fn is<T: {all}>() {{}} is::<{path}>(); }}");
     }
 }
 
-/// Implements a trait with only the methods that it requires, and calls each of its methods.
+/// Implements a trait with only the methods that it requires, and calls each of its documented methods.
 fn trait_(names: &Names<'_>, path: &str, inner: &Value, into: &mut String) {
     let items: Vec<_> = list_of(&inner["items"]).filter_map(|id| names.item(id)).collect();
     let Some((mut parameters, conditions)) = names.generics(&[&inner["generics"]], Scope::of("Self")) else { return };
@@ -241,14 +253,14 @@ fn trait_(names: &Names<'_>, path: &str, inner: &Value, into: &mut String) {
     let parameters = if parameters.is_empty() { String::new() } else { format!("<{}>", parameters.join(", ")) };
     let _ = writeln!(
         into,
-        "    {{ struct Own<T>(std::marker::PhantomData<fn() -> T>); impl{parameters} {of} for Own<{}>{conditions} {{{body} }} }}",
+        "{{ struct Own<T>(std::marker::PhantomData<fn() -> T>); impl{parameters} {of} for Own<{}>{conditions} {{{body} }} }}",
         tuple(&types)
     );
-    for (item, _, function) in items.iter().filter(|(_, kind, _)| *kind == "function") {
+    for (item, _, function) in items.iter().filter(|(item, kind, _)| *kind == "function" && !is_hidden(item)) {
         let path = format!("<S as {of}>::{}", text(&item["name"]));
         let sized = if inner["is_dyn_compatible"] == true { " + ?Sized" } else { "" };
         let called = call(names, &path, function, &[&inner["generics"]], "S", &[format!("S: {of}{sized}")]);
-        let _ = writeln!(into, "    {{ {} }}", called.unwrap_or_default());
+        let _ = writeln!(into, "{{ {} }}", called.unwrap_or_default());
     }
 }
 
