@@ -217,6 +217,7 @@ impl Client {
         let (of_primary, shown) = (self.random.bool(), self.records.shown(repository.0));
         let from = of_primary.then_some("primary");
         let Ok(log) = list(self.channels[router].clone(), &path, from).await else { return };
+        self.records.count("reads");
         if self.records.has_sidecars() {
             return self.records.read(repository.0, &log, sent, shown);
         }

@@ -68,6 +68,9 @@ impl CheckedLink {
             self.records.broken(format_args!("an election has not raised the epoch of repository {repository}"));
         }
         let Some(elected) = &after.primary else { return };
+        if before.primary.is_some() {
+            self.records.count("changes of the primary");
+        }
         let replica = after.replicas.iter().find(|replica| replica.storage == *elected);
         if replica.is_none_or(|replica| Some(replica.generation) != after.generation) {
             self.records.broken(format_args!("{elected} is outdated, and was elected for repository {repository}"));

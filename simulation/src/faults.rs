@@ -22,7 +22,7 @@ use std::{
     panic::AssertUnwindSafe,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -60,8 +60,8 @@ pub(crate) struct World {
     pub(crate) repositories: Arc<[(String, RepositoryId)]>,
     /// The repository that was created later, unless its removal has failed.
     pub(crate) life: Mutex<Option<Life>>,
-    /// How many it began with: those with the latest data at its path. Its other hosts are learners at first.
-    pub(crate) first_replicas: Mutex<usize>,
+    /// Whether any step has begun, apart from the removal of that repository.
+    pub(crate) is_disturbed: AtomicBool,
     pub(crate) routers: Arc<[Channel]>,
     /// Numbers of supervisors and nodes.
     pub(crate) count: (usize, usize),
@@ -97,6 +97,8 @@ impl World {
             sleep(Duration::from_secs(2)).await;
         }
         self.say(format!("{loss:?}"));
+        self.records.count("data losses");
+        self.is_disturbed.store(true, Ordering::Relaxed);
         match loss {
             Loss::Violation(violation) => self.violate(violation).await,
             Loss::Confusion(confusion) => self.confuse(confusion).await,
@@ -246,6 +248,8 @@ impl World {
         sleep(step.at).await;
         self.network.stir();
         self.say(format!("{}: {:?} for {:?}", step.number, step.what, step.lasting));
+        self.records.count("faults and operations");
+        self.is_disturbed.fetch_or(step.what != Event::Remove, Ordering::Relaxed);
         let over = || sleep(step.lasting);
         let network = &self.network;
         match step.what {

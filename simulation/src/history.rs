@@ -97,6 +97,7 @@ pub(crate) fn play(seed: u64, plan: &Plan, folder: &Path, is_printed: bool) -> R
             simulated: simulated.as_secs_f64(),
             writes: writes.0,
             acknowledged: writes.1,
+            exercised: records.exercised(),
             served_after: served_after.as_secs_f64(),
             memory,
             broken,
@@ -196,7 +197,7 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
         supervisors: supervisors.clone(),
         repositories: repositories.clone(),
         life: Mutex::default(),
-        first_replicas: Mutex::default(),
+        is_disturbed: false.into(),
         routers: channels.clone(),
         count: (plan.supervisors, plan.nodes),
         has_moves: plan.has_moves,
@@ -259,6 +260,8 @@ async fn course(seed: u64, plan: &Plan, folder: &Path, records: &Records) -> Res
     let grown = grown();
     if plan.checks_reports {
         reports::check(&world, seed).await?;
+    } else {
+        world.check_quorum_of_life().await?;
     }
     Ok((served_after, grown))
 }

@@ -13,7 +13,7 @@
 //! | `database_calls` | checks each election when it is committed, and finds loops without a pause |
 //! | `network`, `seeded`, `memory` | delays, partitions and dead machines; clocks and random numbers; memory in use |
 //! | `node`, `sidecar`, `disk`, `supervisor`, `client`, `follower` | the machines |
-//! | `search` | many seeds, and the shortest history that still breaks a promise |
+//! | `search`, `shrink` | many seeds, and the shortest history that still breaks a promise |
 
 mod assumptions;
 mod client;
@@ -35,6 +35,7 @@ mod removal;
 mod reports;
 mod search;
 mod seeded;
+mod shrink;
 mod sidecar;
 mod supervisor;
 mod upload;

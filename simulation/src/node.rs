@@ -177,6 +177,7 @@ impl ReplicaData for Service {
         self.process.work().await;
         self.records.say(format_args!("g{} copies {} entries of repository {}", self.number, log.len(), repository.id));
         self.records.copied(self.number, &log);
+        self.records.count("snapshots");
         let before = lock(&self.logs).insert(repository.id.0, log.clone()).unwrap_or_default();
         if self.process.is_alive() && !log.starts_with(&before) {
             before

@@ -88,6 +88,8 @@ struct State {
     shown: BTreeMap<i64, Vec<Entry>>,
     /// The replicas that were about to move back, which ends their deletion.
     reclaimed: BTreeSet<(RepositoryId, String)>,
+    /// How often each kind of fault and check has occurred.
+    exercised: BTreeMap<&'static str, usize>,
     digest: std::hash::DefaultHasher,
     single_copies: bool,
     old_reads_until: Option<Instant>,
@@ -126,6 +128,15 @@ impl Records {
         if self.0.is_printed {
             println!("{line}");
         }
+    }
+
+    /// Counts a fault or a check, so that tests can demand a minimum of each kind.
+    pub(crate) fn count(&self, what: &'static str) {
+        *self.state().exercised.entry(what).or_default() += 1;
+    }
+
+    pub(crate) fn exercised(&self) -> BTreeMap<String, usize> {
+        self.state().exercised.iter().map(|(what, count)| ((*what).to_owned(), *count)).collect()
     }
 
     /// A number for the whole history: two with the same number are the same.
@@ -309,6 +320,7 @@ impl Records {
         if ending != Ending::Acknowledged {
             return;
         }
+        self.count("acknowledged writes");
         if nodes < copies {
             self.broken(format_args!("write {entry} was acknowledged with {nodes} copies instead of {copies}"));
         }

@@ -1,8 +1,9 @@
 //! Plays many histories, each in a process of its own, and shortens those that break a promise.
 
-use crate::plan::Plan;
+use crate::{plan::Plan, shrink::shortened};
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeMap,
     env::current_exe,
     io::Read as _,
     process::{Command, Stdio},
@@ -30,6 +31,8 @@ pub(crate) struct Ended {
     pub(crate) simulated: f64,
     pub(crate) writes: usize,
     pub(crate) acknowledged: usize,
+    /// How often each kind of fault and check occurred.
+    pub(crate) exercised: BTreeMap<String, usize>,
     /// Seconds from the end of all faults until each repository accepted writes.
     pub(crate) served_after: f64,
     /// Bytes in use at the end beyond those before the first fault.
@@ -82,31 +85,6 @@ fn listed(numbers: &[usize]) -> String {
     numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Leaves steps out as long as a promise is still broken. Returns the rest, and what they break. No single one of the rest can
-/// be left out.
-fn shortened(
-    mut steps: Vec<usize>,
-    mut broken: String,
-    breaks: impl Fn(&[usize]) -> Option<String>,
-) -> (Vec<usize>, String) {
-    let mut part = steps.len().div_ceil(2);
-    while part > 0 {
-        let (mut at, before) = (0, steps.len());
-        while at < steps.len() {
-            let mut fewer = steps.clone();
-            fewer.drain(at..(at + part).min(steps.len()));
-            match breaks(&fewer) {
-                Some(still) => (steps, broken) = (fewer, still),
-                None => at += part,
-            }
-        }
-        if steps.len() == before {
-            part /= 2;
-        }
-    }
-    (steps, broken)
-}
-
 impl Search {
     /// Plays the histories on all processors, until so many have broken a promise. Returns them in order of their seeds.
     fn histories(&self, broken_max: usize, is_printed: bool) -> Vec<(u64, Ended)> {
@@ -156,6 +134,11 @@ impl Search {
             ended.iter().map(|(_, ended)| ended.acknowledged).sum::<usize>(),
             ended.iter().map(|(_, ended)| ended.writes).sum::<usize>(),
         );
+        let mut exercised = BTreeMap::<&str, usize>::new();
+        for (what, count) in ended.iter().flat_map(|(_, ended)| &ended.exercised) {
+            *exercised.entry(what).or_default() += count;
+        }
+        println!("exercised: {}", serde_json::json!(exercised));
         let longest = ended.iter().max_by(|(_, one), (_, other)| one.served_after.total_cmp(&other.served_after));
         let largest = ended.iter().max_by_key(|(_, ended)| ended.memory);
         if let Some(((slow, longest), (large, largest))) = longest.zip(largest) {
@@ -186,21 +169,5 @@ impl Search {
             None => println!("not in {seeds} | "),
         }
         found.is_some()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::shortened;
-
-    #[test]
-    fn a_shortened_history_has_only_steps_that_are_needed() {
-        // Step 1 is needed only as long as step 7 is there.
-        let breaks = |steps: &[usize]| {
-            let has = |step| steps.contains(&step);
-            (has(2) && has(8) && (has(1) || !has(7))).then(|| format!("{} steps", steps.len()))
-        };
-        assert_eq!(shortened((1..=8).collect(), String::new(), breaks), (vec![2, 8], "2 steps".to_owned()));
-        assert!(shortened(vec![1, 2, 3], String::new(), |_| Some(String::new())).0.is_empty());
     }
 }

@@ -155,6 +155,7 @@ impl Snapshots for Service {
                 lock(&positions).remove(&id);
                 records.say(format_args!("g{number} imports {} entries of repository {id}", log.len()));
                 records.copied(number, &log);
+                records.count(if log.is_empty() { "deleted replicas" } else { "snapshots" });
                 lock(&logs).insert(id, log);
             }
             process.work().await;
