@@ -2,6 +2,7 @@
 
 use crate::{
     config,
+    coverage::Sample,
     scene::{health, node, proposer, settings, storage},
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
@@ -87,6 +88,15 @@ prop_compose! {
     fn facts()(health in health(), attributes in vec(attributes(), 4), led in vec(led(), 0..12)) -> FailoverFacts {
         facts_of(health, attributes, led)
     }
+}
+
+#[test]
+fn the_cases_reach_each_decision() {
+    let cases = (facts(), settings());
+    let sample = Sample::of(cases.prop_map(|(facts, settings)| decide(&facts, &settings, &proposer(), 0)));
+    sample.demand(100, "an election", |batch| batch.due.iter().any(|changes| !changes.demotes));
+    sample.demand(80, "a demotion", |batch| batch.due.iter().any(|changes| changes.demotes));
+    sample.demand(130, "a kept primary", |batch| batch.kept > 0);
 }
 
 proptest! {

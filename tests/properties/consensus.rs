@@ -2,6 +2,7 @@
 
 use crate::{
     config,
+    coverage::Sample,
     scene::{health, majority, node, opinion, settings, shuffled, supervisor},
 };
 use proptest::{collection::vec, prelude::*};
@@ -49,6 +50,14 @@ fn electorate(opinions: &[Opinion]) -> HealthFacts {
 
 fn verdict(opinions: &[Opinion]) -> Verdict {
     electorate(opinions).evaluate(&majority())[&node(0)].verdict
+}
+
+#[test]
+fn the_cases_reach_each_verdict() {
+    let sample = Sample::of(tally().prop_map(|tally| tally.verdict(QuorumPolicy::Majority)));
+    sample.demand(40, "a healthy node", |verdict| *verdict == Verdict::Healthy);
+    sample.demand(90, "an unhealthy node", |verdict| *verdict == Verdict::Unhealthy);
+    sample.demand(120, "an undecided node", |verdict| *verdict == Verdict::Undecided);
 }
 
 proptest! {

@@ -2,6 +2,7 @@
 
 use crate::{
     config,
+    coverage::Sample,
     scene::{facts, proposer, settings, shuffled, storage},
 };
 use proptest::prelude::*;
@@ -33,6 +34,21 @@ fn applied(facts: &ElectionFacts, to: Option<Storage>) -> ElectionFacts {
 
 fn decided(facts: &ElectionFacts, settings: &Settings, seed: u64) -> Decision {
     decide(facts, settings, &proposer(), seed)
+}
+
+#[test]
+fn the_cases_reach_each_decision() {
+    let sample = Sample::of((facts(), settings()).prop_map(|(facts, settings)| decided(&facts, &settings, 0)));
+    sample.demand(70, "an election", |decision| matches!(decision, Decision::Elect(_)));
+    sample.demand(50, "a kept primary", |decision| matches!(decision, Decision::Keep { .. }));
+    sample.demand(40, "a demotion", |decision| matches!(decision, Decision::Demote { .. }));
+    sample.demand(60, "no candidate", |decision| matches!(decision, Decision::NoCandidate(_)));
+    sample.demand(10, "a wait", |decision| matches!(decision, Decision::Wait(_)));
+    sample.demand(
+        5,
+        "equal candidates",
+        |decision| matches!(decision, Decision::Elect(election) if election.equals.len() > 1),
+    );
 }
 
 proptest! {

@@ -2,6 +2,7 @@
 
 use crate::{
     config,
+    coverage::Sample,
     scene::{facts, proposer, settings, shuffled, storage},
 };
 use proptest::prelude::*;
@@ -20,6 +21,16 @@ fn followed(facts: &ElectionFacts, primary: &Storage, settings: &Settings) -> De
 fn fits(facts: &ElectionFacts, primary: &Storage) -> bool {
     let mut of = facts.replicas.iter().filter(|replica| replica.storage == *primary);
     of.any(|replica| facts.generation == Some(replica.generation) && !replica.marked)
+}
+
+#[test]
+fn the_cases_reach_each_decision() {
+    let cases = (facts(), 0_usize..5, settings());
+    let sample = Sample::of(cases.prop_map(|(facts, leader, settings)| followed(&facts, &storage(leader), &settings)));
+    sample.demand(80, "an election", |decision| matches!(decision, Decision::Elect(_)));
+    sample.demand(15, "a kept primary", |decision| matches!(decision, Decision::Keep { .. }));
+    sample.demand(140, "no candidate", |decision| matches!(decision, Decision::NoCandidate(_)));
+    sample.demand(6, "a wait", |decision| matches!(decision, Decision::Wait(_)));
 }
 
 proptest! {

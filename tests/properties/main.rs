@@ -5,6 +5,7 @@
 mod assignment;
 mod bulk_failover;
 mod consensus;
+mod coverage;
 mod election;
 mod epoch;
 mod error_tracker;

@@ -1,6 +1,6 @@
 //! Plans of placement, applied on paper.
 
-use crate::{config, scene::storage};
+use crate::{config, coverage::Sample, scene::storage};
 use proptest::{
     collection::{btree_set, vec},
     prelude::*,
@@ -180,6 +180,15 @@ fn a_full_node_loses_no_more_replicas_until_it_has_deleted_the_last_ones() {
     assert_eq!(cluster.plan(ALL).moves.len(), 2);
     cluster.nodes.get_mut(&storage(0)).unwrap().is_freeing = true;
     assert_eq!(cluster.plan(ALL).moves, []);
+}
+
+#[test]
+fn the_cases_need_moves() {
+    let sample = Sample::of(cluster().prop_map(|cluster| cluster.plan(ALL)));
+    let has_move = |plan: &Plan, reason: MoveReason| plan.moves.iter().any(|planned| planned.reason == reason);
+    sample.demand(100, "a rebuild", |plan| has_move(plan, MoveReason::Rebuild));
+    sample.demand(60, "a decommission", |plan| has_move(plan, MoveReason::Decommission));
+    sample.demand(100, "an unplaced replica", |plan| plan.unplaced > 0);
 }
 
 proptest! {

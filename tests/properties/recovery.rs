@@ -1,5 +1,6 @@
 //! A recovery loses no acknowledged write, whatever a repository has gone through and whichever nodes are silent.
 
+use crate::coverage::Sample;
 use proptest::{prelude::*, test_runner::RngSeed};
 use quorate::rules::{
     epoch::{Epoch, Generation},
@@ -212,6 +213,20 @@ fn event() -> impl Strategy<Value = Event> {
         2 => (0..NODES, 0..5_u64).prop_map(|(node, lost)| Event::PowerCut(node, lost)),
         3 => (0..NODES, 0..NODES).prop_map(|(from, to)| Event::Move(from, to)),
     ]
+}
+
+#[test]
+fn the_cases_reach_recoveries_and_refusals() {
+    let cases = (1..=5_usize, prop::collection::vec(event(), 0..30), nodes(4));
+    let sample = Sample::of(
+        cases.prop_map(|(factor, events, silent)| Model::after(factor, &events).decide(&silent, &BTreeSet::new())),
+    );
+    sample.demand(
+        100,
+        "a lagging replica",
+        |decision| matches!(decision, Decision::Recover(record) if !record.lagging.is_empty()),
+    );
+    sample.demand(70, "a refusal", |decision| matches!(decision, Decision::Leave(_)));
 }
 
 proptest! {

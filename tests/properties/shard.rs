@@ -2,6 +2,7 @@
 
 use crate::{
     config,
+    coverage::Sample,
     scene::{facts, proposer, settings, shuffled, storage},
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
@@ -47,6 +48,17 @@ prop_compose! {
 
 fn decided(facts: &ShardFacts, configured: &[Storage], settings: &Settings) -> ShardDecision {
     decide_shard(facts, configured, settings, &proposer())
+}
+
+#[test]
+fn the_cases_reach_each_decision() {
+    let cases = (shard(), settings());
+    let sample = Sample::of(cases.prop_map(|((facts, configured), settings)| decided(&facts, &configured, &settings)));
+    sample.demand(60, "an election", |decision| matches!(decision, ShardDecision::Elect(_)));
+    sample.demand(80, "a kept primary", |decision| matches!(decision, ShardDecision::Keep { .. }));
+    sample.demand(30, "a demotion", |decision| matches!(decision, ShardDecision::Demote { .. }));
+    sample.demand(60, "no candidate", |decision| matches!(decision, ShardDecision::NoCandidate(_)));
+    sample.demand(12, "a wait", |decision| matches!(decision, ShardDecision::Wait(_)));
 }
 
 proptest! {

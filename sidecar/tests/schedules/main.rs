@@ -30,6 +30,28 @@ mod world;
 use faults::Mode;
 use std::panic::catch_unwind;
 
+/// The default number of histories. A shorter search only replays a finding, and demands no minimums.
+const SEEDS: u64 = 100;
+
+/// How often each event must occur per [`SEEDS`] histories: at most a third of the usual count.
+type Minimums = &'static [(&'static str, u64)];
+const IN_BOTH_MODES: Minimums = &[
+    ("acknowledgements in the database", 150),
+    ("ambiguous statuses", 100),
+    ("catch-ups", 90),
+    ("deleted replicas", 2),
+    ("elections", 150),
+    ("handlers that outlive their call", 8),
+    ("imports", 120),
+    ("isolated primaries", 3),
+    ("replaced disks", 10),
+    ("requests to hand over", 30),
+    ("responses", 5_000),
+    ("unknown outcomes", 10),
+];
+const IN_RE_EXECUTION: Minimums = &[("crashes of the service", 6), ("divergences", 20), ("outvoted primaries", 4)];
+const IN_FILES_MODE: Minimums = &[("crashes of the program", 1), ("recorded responses", 200), ("runs", 250)];
+
 fn variable(name: &str) -> Option<u64> {
     let value = std::env::var_os(name)?;
     let number = value.to_str().and_then(|value| value.parse().ok());
@@ -38,17 +60,18 @@ fn variable(name: &str) -> Option<u64> {
 
 #[test]
 fn histories_keep_all_promises() {
-    search(Mode::ReExecution);
+    search(Mode::ReExecution, IN_RE_EXECUTION);
 }
 
 #[test]
 fn histories_of_files_keep_all_promises() {
-    search(Mode::Files);
+    search(Mode::Files, IN_FILES_MODE);
 }
 
 /// `SEEDS` histories from the seed `FIRST` on. A single one prints its events.
-fn search(mode: Mode) {
-    let (first, seeds) = (variable("FIRST").unwrap_or(1), variable("SEEDS").unwrap_or(100));
+fn search(mode: Mode, minimums: Minimums) {
+    let (first, seeds) = (variable("FIRST").unwrap_or(1), variable("SEEDS").unwrap_or(SEEDS));
+    assert!(seeds > 0, "SEEDS=0 would test nothing");
     let mut counts = records::Counts::new();
     for seed in first..first + seeds {
         let played = catch_unwind(|| faults::play(mode, seed, seeds == 1)).unwrap_or_else(|panic| {
@@ -58,6 +81,12 @@ fn search(mode: Mode) {
         played.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }
     println!("{counts:#?}");
+
+    for (what, minimum) in IN_BOTH_MODES.iter().chain(minimums) {
+        let count = counts.get(what).copied().unwrap_or_default();
+        let minimum = minimum * (seeds / SEEDS);
+        assert!(count >= minimum, "{seeds} histories have only {count} {what}, and {minimum} are demanded");
+    }
 }
 
 #[test]
