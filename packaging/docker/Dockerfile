@@ -1,4 +1,4 @@
-# docker build -f packaging/docker/Dockerfile -t quorate:0.1.5 .
+# docker build -f packaging/docker/Dockerfile -t quorate:0.1.6 .
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /source
 COPY . .

@@ -1,5 +1,5 @@
 # Values for an unmodified etcd, whose files are replicated. The image is Debian with the package etcd-server.
-image: quorate:0.1.5
+image: quorate:0.1.6
 router:
   plaintext: true
   defaultPath: main

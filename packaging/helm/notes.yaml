@@ -1,5 +1,5 @@
 # Values for examples/notes. The Secret `notes` has a `token`, and `authorization` with "Bearer " before that token.
-image: quorate:0.1.5
+image: quorate:0.1.6
 router:
   plaintext: true
   pathKey: x-tenant

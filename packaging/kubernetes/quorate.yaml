@@ -122,7 +122,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: quorate}
       containers:
         - name: quorate
-          image: quorate:0.1.5
+          image: quorate:0.1.6
           env:
             - name: QUORATE_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
