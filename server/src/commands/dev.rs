@@ -26,6 +26,9 @@ pub(super) struct Dev {
     /// Number of supervisors
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     supervisors: u16,
+    /// Number of idle repositories of the built-in service. With fewer the cluster starts sooner
+    #[arg(long, default_value_t = 1_000, value_name = "NUMBER", conflicts_with_all = ["story", "command"])]
+    repositories: usize,
     /// With a COMMAND on a node library: an idempotent method of yours, such as /my.Blobs/Put
     #[arg(long, alias = "repeatable", value_name = "METHOD", requires = "command", conflicts_with = "files")]
     idempotent: Vec<String>,
@@ -75,7 +78,8 @@ impl Dev {
             Nodes::Library
         };
         let port = (!story).then_some(port);
-        let plan = Plan { supervisors, database, port, nodes, command, idempotent, path_key, reads };
+        let repositories = self.repositories;
+        let plan = Plan { supervisors, repositories, database, port, nodes, command, idempotent, path_key, reads };
         block_on(async {
             let ended = match action {
                 Some(action) => dev::send(&action).await,

@@ -1,8 +1,9 @@
 //! Starts the processes of a cluster, and removes them with their files.
 
 use super::{
-    node::{Node, free_ports},
+    node::Node,
     plan::{DEFAULT_PATH, Nodes, Plan},
+    ports::Ports,
     traffic::Traffic,
     wait::{Failure, until},
 };
@@ -44,6 +45,8 @@ const PREFIX: &str = "quorate-dev-";
 /// A start probes every node, which takes longer on a busy machine.
 pub(super) const START_MAX: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The setting of debug builds. An unoptimized sidecar can be too busy to respond for longer than the default allows.
+const RELAXED_TIMEOUT: &str = "health.sidecar_timeout = \"0s\"\n";
 
 /// Whether a variable sets one of the supervisors' timeouts, which a slow machine needs to raise.
 fn is_timeout(variable: &str) -> bool {
@@ -61,6 +64,7 @@ pub(super) struct Cluster {
     pub(super) store: Arc<dyn Store>,
     supervisors: Vec<Child>,
     routers: Vec<u16>,
+    ports: Ports,
     database: String,
     folder: Folder,
 }
@@ -78,10 +82,20 @@ impl Cluster {
         let socket = |number| folder.0.join(format!("s{number}.sock")).display().to_string();
         let sockets: Vec<String> = (1..=plan.supervisors).map(socket).collect();
         let client = Client::local(sockets.clone(), REQUEST_TIMEOUT);
-        let (nodes, traffic, supervisors, routers) = Default::default();
         let has_files = matches!(plan.nodes, Nodes::Files { .. });
-        let mut cluster =
-            Cluster { nodes, traffic, has_files, sockets, client, store, supervisors, routers, database, folder };
+        let mut cluster = Cluster {
+            nodes: Vec::new(),
+            traffic: None,
+            has_files,
+            sockets,
+            client,
+            store,
+            supervisors: Vec::new(),
+            routers: Vec::new(),
+            ports: Ports::default(),
+            database,
+            folder,
+        };
         // An interrupted story has not proven anything.
         let interrupted = Exit::well_if(plan.port.is_some());
         let ended = tokio::select! {
@@ -108,8 +122,8 @@ impl Cluster {
     }
 
     pub(super) async fn start(&mut self, plan: &Plan) -> Result<(), Failure> {
-        let (folder, mut ports) = (self.folder.0.clone(), free_ports());
-        let mut free_port = || ports.next().ok_or("no port is free");
+        let folder = self.folder.0.clone();
+        let mut free_port = || self.ports.reserve();
         for name in ["g1", "g2", "g3"] {
             let mut node = Node::new(name.parse()?, (free_port()?, free_port()?), &folder.join(name), plan)?;
             node.start().await?;
@@ -285,8 +299,7 @@ fn configuration(
 ) -> String {
     let node =
         |node: &Node| format!("    {{ storage = \"{}\", address = \"tcp://{}\" }},\n", node.storage, node.address);
-    // An unoptimized sidecar can be too busy to respond for longer than the default allows.
-    let health = if cfg!(debug_assertions) { "health.sidecar_timeout = \"0s\"\n" } else { "" };
+    let health = if cfg!(debug_assertions) { RELAXED_TIMEOUT } else { "" };
     // Debug form is valid TOML for text: quotes and backslashes are escaped.
     format!(
         "name = {name:?}\ndatabase.url = {database:?}\n{health}\n[server]\nsocket = {socket:?}\nlisten = \"127.0.0.1:{port}\"\n\

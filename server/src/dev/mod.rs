@@ -8,6 +8,7 @@ mod cluster;
 mod control;
 mod node;
 mod plan;
+mod ports;
 mod program;
 mod service;
 mod story;
@@ -27,8 +28,6 @@ use wait::Failure;
 
 /// The repository that the client writes to.
 const PATH: &str = "group/busy.git";
-/// Number of idle repositories beside it.
-const REPOSITORIES: usize = 1_000;
 
 /// Runs a cluster until Ctrl-C.
 pub(crate) async fn run(plan: &Plan) -> Result<Exit, Failure> {
@@ -41,8 +40,8 @@ pub(crate) async fn run(plan: &Plan) -> Result<Exit, Failure> {
         say(&format!("starting three storage nodes and {} supervisors…", plan.supervisors));
         cluster.start(plan).await?;
         if plan.command.is_empty() {
-            say(&format!("creating {REPOSITORIES} repositories…"));
-            cluster.start_traffic(PATH, REPOSITORIES).await?;
+            say(&format!("creating {} repositories…", plan.repositories));
+            cluster.start_traffic(PATH, plan.repositories).await?;
         }
         if let Nodes::Files { start_timeout, .. } = plan.nodes {
             say(&format!("starting the program, whose output goes to {}/g*.log…", cluster.directory().display()));

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs::{self, File},
     io::Write as _,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -146,14 +146,4 @@ async fn show(storage: Storage, output: Option<impl AsyncRead + Unpin>) {
     while let Ok(Some(line)) = lines.next_segment().await {
         let _ = writeln!(std::io::stderr(), "{storage} | {}", plain(&String::from_utf8_lossy(&line)));
     }
-}
-
-/// Free ports below the ephemeral range, so that no outgoing connection takes the port of a dead node.
-pub(super) fn free_ports() -> impl Iterator<Item = u16> {
-    let start = (std::process::id() as usize * 31) % 9_000;
-    (10_000..19_000)
-        .cycle()
-        .skip(start)
-        .take(9_000)
-        .filter(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
 }

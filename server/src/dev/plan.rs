@@ -8,6 +8,8 @@ pub(super) const DEFAULT_PATH: &str = "main";
 /// What to start.
 pub(crate) struct Plan {
     pub(crate) supervisors: u16,
+    /// The number of idle repositories beside the one that the built-in client writes to.
+    pub(crate) repositories: usize,
     /// `None`: a temporary SQLite file.
     pub(crate) database: Option<String>,
     /// The port of the first page. `None`: any free ports.
