@@ -12,10 +12,21 @@ use quorate::{
 };
 use quorate_server::Role;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::{self, Instant};
 
 /// Clients ask the next supervisor after a second.
 const AT_ONCE: Duration = Duration::from_secs(1);
+
+/// Sends a request on a paused clock, so that only the timers that it waits for count as its duration.
+async fn get_at_once(world: &World, path: &str) -> (StatusCode, Value) {
+    time::pause();
+    let asked = Instant::now();
+    let response = world.send(Method::GET, path, None).await;
+    assert!(asked.elapsed() < AT_ONCE, "{path} took {:?}", asked.elapsed());
+    time::resume();
+    response
+}
 
 #[actix_web::test]
 async fn while_the_database_hangs_the_last_state_is_answered_at_once_with_its_age() {
@@ -30,12 +41,14 @@ async fn while_the_database_hangs_the_last_state_is_answered_at_once_with_its_ag
         .await;
     world.until("/api/v1/status", |status| status["nodes_healthy"] == 0).await;
     for path in ["status", "nodes", "supervisors", "overview", "what-if", "history"] {
-        let asked = Instant::now();
-        world.get(&format!("/api/v1/{path}")).await;
-        assert!(asked.elapsed() < AT_ONCE, "{path} took {:?}", asked.elapsed());
+        let (status, response) = get_at_once(&world, &format!("/api/v1/{path}")).await;
+        assert_eq!(status, StatusCode::OK, "{path}: {response}");
     }
     world.store.hold(StoreOp::ClusterDetails);
-    let is_old = async || world.get("/api/v1/status").await["age_ms"].as_u64().unwrap() > 2_000;
+    // The state is read on another thread, whose clock has not jumped.
+    let skipped = Instant::now().into_std().saturating_duration_since(std::time::Instant::now());
+    let old = 2_000 + u64::try_from(skipped.as_millis()).unwrap();
+    let is_old = async || world.get("/api/v1/status").await["age_ms"].as_u64().unwrap() > old;
     wait::until_async("the answer says its age", LIMIT, is_old).await;
 }
 
@@ -81,10 +94,9 @@ async fn a_supervisor_is_ready_while_it_answers_from_memory() {
     assert_eq!(world.send(Method::GET, "/readyz", None).await.0, StatusCode::OK);
     let (status, answer) = world.send(Method::POST, "/api/v1/lookup", Some(&lookup)).await;
     assert!(status == StatusCode::OK && answer["source"] != "database", "{answer}");
-    let asked = Instant::now();
-    let (status, refused) = world.send(Method::GET, "/api/v1/repositories", None).await;
+    let (status, refused) = get_at_once(&world, "/api/v1/repositories").await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{refused}");
-    assert!(asked.elapsed() < AT_ONCE && refused["error"].as_str().unwrap().contains("database"), "{refused}");
+    assert!(refused["error"].as_str().unwrap().contains("database"), "{refused}");
 }
 
 #[actix_web::test]

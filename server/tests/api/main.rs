@@ -1,4 +1,4 @@
-//! The API with scripted nodes and the memory store.
+//! The API with scripted nodes and the memory store, the page that it serves, and the files in `packaging/`.
 
 mod answers;
 mod availability;
@@ -6,6 +6,8 @@ mod copies;
 mod history;
 mod import;
 mod operations;
+mod packaging;
+mod page;
 mod placement;
 mod removals;
 mod reports;

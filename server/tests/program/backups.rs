@@ -2,9 +2,12 @@
 
 use crate::{
     copies::up_to_date,
-    patient::{ask, cluster},
-    process::{Cluster, until},
-    sidecars::{Client, PATH, data, dev},
+    sidecars::{Client, PATH, data, dev, patient_cluster},
+};
+use quorate_test_rig::{
+    Cluster,
+    allowances::{self, ask_patiently},
+    until,
 };
 use std::{
     fs,
@@ -20,7 +23,7 @@ use tonic::Code;
 const OTHER: [(&str, &str); 1] = [("quorate-path", "other")];
 
 fn well(cluster: &Cluster, arguments: &[&str]) -> String {
-    let (code, said, errors) = ask(cluster, arguments);
+    let (code, said, errors) = ask_patiently(cluster, arguments);
     assert_eq!(code, 0, "{arguments:?}: {said}{errors}");
     said
 }
@@ -29,7 +32,7 @@ fn well(cluster: &Cluster, arguments: &[&str]) -> String {
 fn repo(cluster: &Cluster, command: &str, directory: &Path, more: &[&str]) -> (i32, String) {
     let flags: &[&str] = if command == "backup" { &["--to"] } else { &["--yes", "--reason", "a test", "--from"] };
     let (code, said, errors) =
-        ask(cluster, &[&["repo", command], flags, &[directory.to_str().unwrap()], more].concat());
+        ask_patiently(cluster, &[&["repo", command], flags, &[directory.to_str().unwrap()], more].concat());
     (code, said + &errors)
 }
 
@@ -40,7 +43,7 @@ fn assert_ends((code, said): (i32, String), expected: i32, text: &str) {
 
 /// A backup of [`PATH`] with the key `first`, and of `other` with `second`. Both then get the key `later`.
 fn backed_up() -> (Cluster, Client, PathBuf) {
-    let cluster = cluster();
+    let cluster = patient_cluster();
     let (client, directory) = (Client::of(&cluster, 0), cluster.folder().join("backup"));
     client.put("second", &OTHER).unwrap();
     up_to_date(&cluster);
@@ -56,7 +59,7 @@ fn file_with(directory: &Path, key: &str) -> PathBuf {
 
 #[test]
 fn a_restore_replaces_the_data_on_all_nodes_and_adds_a_missing_repository() {
-    let cluster = cluster();
+    let cluster = patient_cluster();
     let (client, directory, before) = (Client::of(&cluster, 0), cluster.folder().join("backup"), data(&cluster, "g1"));
     assert_ends(repo(&cluster, "backup", &directory, &[PATH]), 0, "Backed up 1 repository");
     assert_eq!(file_with(&directory, "<first>").metadata().unwrap().permissions().mode() & 0o077, 0);
@@ -64,7 +67,7 @@ fn a_restore_replaces_the_data_on_all_nodes_and_adds_a_missing_repository() {
     assert_ends(repo(&cluster, "restore", &directory, &[PATH]), 0, "Restored 1 repository");
     assert_eq!(client.get("later", &[]).unwrap_err().code(), Code::NotFound);
     until("all nodes have it", || ["g1", "g2", "g3"].iter().all(|node| data(&cluster, node) == before));
-    assert!(ask(&cluster, &["history", "--type", "repository"]).1.contains("repo restore"));
+    assert!(ask_patiently(&cluster, &["history", "--type", "repository"]).1.contains("repo restore"));
     assert_ends(repo(&cluster, "restore", &directory, &[PATH, "--as", "other"]), 0, "Restored");
     client.get("first", &OTHER).unwrap();
 }
@@ -79,7 +82,7 @@ fn a_damaged_backup_changes_nothing() {
     fs::write(&file, &intact[1..]).unwrap();
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 4, "checksum does not match");
 
-    let mut socket = UnixStream::connect(cluster.servers().split(',').next().unwrap()).unwrap();
+    let mut socket = UnixStream::connect(cluster.socket()).unwrap();
     let head = "PUT /api/v1/snapshot?path=other&reason=x HTTP/1.1\r\nHost: localhost\r\nConnection: close";
     write!(socket, "{head}\r\nContent-Length: {}\r\n\r\n", intact.len() - 1)
         .and(socket.write_all(&intact[1..]))
@@ -128,7 +131,8 @@ fn interrupted_backups_and_restores_continue_only_when_they_are_told_to() {
         assert_ends(repo(&cluster, "restore", &directory, &["--all", "--resume"]), 4, why);
         assert_eq!(fs::read_to_string(&progress).unwrap(), text);
     }
-    let primary: serde_json::Value = serde_json::from_str(&ask(&cluster, &["primary", PATH, "-o", "json"]).1).unwrap();
+    let primary: serde_json::Value =
+        serde_json::from_str(&ask_patiently(&cluster, &["primary", PATH, "-o", "json"]).1).unwrap();
     fs::write(&progress, format!("{{\"cluster\":{}}}\n{done}\n", primary["data"]["cluster"])).unwrap();
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 4, "a restore is unfinished");
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--resume"]), 0, "Restored 1 repository");
@@ -149,12 +153,11 @@ fn next_backup(cluster: &Cluster) -> (PathBuf, u64) {
 #[test]
 fn a_backup_skips_only_what_is_unchanged_and_outlives_the_previous_one() {
     let (cluster, client, oldest) = backed_up();
-    // Repeated, because a busy machine can cause a failover.
-    until("a verification is no change, and a write is one", || {
+    allowances::repeat_until_undisturbed("a verification is no change, and a write is one", || {
         let inode = |directory: &Path| file_with(directory, "<second>").metadata().unwrap().ino();
         let (previous, _) = next_backup(&cluster);
         let linked = inode(&previous);
-        ask(&cluster, &["verify", "other", "--yes"]);
+        ask_patiently(&cluster, &["verify", "other", "--yes"]);
         client.put("third", &[]).unwrap();
         let (directory, unchanged) = next_backup(&cluster);
         assert!(!previous.exists() && file_with(&directory, "<third>").exists());
@@ -178,13 +181,13 @@ fn a_backup_skips_only_what_is_unchanged_and_outlives_the_previous_one() {
 
 #[test]
 fn zones_and_settings_are_restored_on_request() {
-    let cluster = cluster();
+    let cluster = patient_cluster();
     let set = |zone: &str, priority, watermark: &str| {
         well(&cluster, &["zone", "g1", zone, "--yes"]);
         well(&cluster, &["priority", "g2", priority, "--yes"]);
         well(&cluster, &["settings", &format!("preferred_zone={zone}"), watermark, "--yes", "--reason=a test"]);
         until("it is shown", || {
-            let nodes = ask(&cluster, &["nodes", "-ojson"]).1;
+            let nodes = ask_patiently(&cluster, &["nodes", "-ojson"]).1;
             let settings = well(&cluster, &["settings"]);
             settings.contains(zone)
                 && settings.contains(&watermark.replace('=', " = "))
@@ -200,7 +203,7 @@ fn zones_and_settings_are_restored_on_request() {
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 0, "only --settings restores");
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--settings"]), 0, "priority of g2: 80 → 70");
     until("the settings are back", || well(&cluster, &["settings"]) == settings);
-    until("g1 is in its zone", || ask(&cluster, &["nodes"]).1.contains("rack-a"));
+    until("g1 is in its zone", || ask_patiently(&cluster, &["nodes"]).1.contains("rack-a"));
 
     let file = directory.join("cluster.json");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("rack-a", "rack-c")).unwrap();
@@ -209,23 +212,24 @@ fn zones_and_settings_are_restored_on_request() {
 }
 
 pub(crate) fn get(cluster: &Cluster, path: &str) -> String {
-    let mut socket = UnixStream::connect(cluster.servers().split(',').next().unwrap()).unwrap();
+    let mut socket = UnixStream::connect(cluster.socket()).unwrap();
     write!(socket, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
     io::read_to_string(socket).unwrap()
 }
 
 #[test]
 fn only_a_backup_of_everything_counts_in_the_check_and_the_metrics() {
-    let cluster = cluster();
-    let checks =
-        |flag, expected: &str| until(expected, || ask(&cluster, &["check", "-otsv", flag]).1.contains(expected));
+    let cluster = patient_cluster();
+    let checks = |flag: &str, expected: &str| {
+        until(expected, || ask_patiently(&cluster, &["check", "-otsv", flag]).1.contains(expected))
+    };
     let time = || {
         let metrics = get(&cluster, "/metrics");
         let line = metrics.lines().find(|line| line.starts_with("quorate_last_backup_timestamp_seconds{")).unwrap();
         line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()
     };
     assert_ends(repo(&cluster, "backup", &cluster.folder().join("one"), &[PATH]), 0, "Backed up");
-    checks("--timeout=20s", "\nbackup\tunknown\twarning: none");
+    checks(&allowances::cli_timeout(20), "\nbackup\tunknown\twarning: none");
     checks("--backup-max-age=1d", "\nbackup\tWRONG");
     assert_eq!(time(), 0.0);
 
@@ -237,7 +241,7 @@ fn only_a_backup_of_everything_counts_in_the_check_and_the_metrics() {
 
 #[test]
 fn a_restore_to_a_path_that_the_service_rejects_says_so_and_leaves_nothing() {
-    let cluster = cluster();
+    let cluster = patient_cluster();
     let (directory, _) = next_backup(&cluster);
     // The service cannot keep this path in its file.
     let file = quorate_server::checksum::hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, b"bad").as_ref());

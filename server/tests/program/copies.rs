@@ -1,6 +1,6 @@
 //! Replicas that missed writes are copied by their nodes, without an operator.
 
-use crate::process::{Cluster, PROGRAM, until};
+use quorate_test_rig::{Cluster, allowances, binary, until};
 use std::{fs, thread};
 
 /// Waits until no replica waits for a catch-up, although the client writes all the time.
@@ -14,9 +14,9 @@ pub(crate) fn up_to_date(cluster: &Cluster) {
 /// Each node in turn becomes primary. Its own data is then what counts, and must have every acknowledged write.
 fn each_replica_is_complete(cluster: &Cluster) {
     for node in ["g1", "g2", "g3"] {
-        until("the node becomes primary", || {
+        allowances::retry_command(|| {
             up_to_date(cluster);
-            cluster.ask(&["switchover", "group/busy.git", "--to", node, "--yes"]).0 == 0
+            cluster.ask(&["switchover", "group/busy.git", "--to", node, "--yes"])
         });
         let (code, said, errors) = cluster.run(&["dev", "writes"]);
         assert!(code == 0 && said.contains(" 0 lost"), "{node}: {said}{errors}");
@@ -72,7 +72,7 @@ fn a_replica_is_removed_and_copied_again(cluster: &Cluster) {
 #[test]
 fn other_nodes_than_the_built_in_ones_can_be_tried() {
     // The built-in node stands for another program, which gets the same arguments.
-    let cluster = Cluster::start_with(&["--repeatable", "/my.Blobs/Put", "--", PROGRAM, "storage"]);
+    let cluster = Cluster::launch(&[], &["--repeatable", "/my.Blobs/Put", "--", binary(), "storage"]);
     let (code, said, errors) = cluster.run(&["dev", "kill", "g1"]);
     assert!(code == 0 && said.starts_with("g1 was voted down"), "{said}{errors}");
     let (code, said, errors) = cluster.run(&["dev", "restart", "g1"]);
@@ -86,7 +86,7 @@ fn other_nodes_than_the_built_in_ones_can_be_tried() {
 
 #[test]
 fn a_copy_survives_the_death_of_its_node_and_of_its_supervisor() {
-    let mut cluster = Cluster::start_with(&["--library"]);
+    let cluster = Cluster::start_with(&["--library"]);
     assert_eq!(cluster.run(&["dev", "kill", "g2"]).0, 0);
     thread::scope(|scope| {
         let restarting = scope.spawn(|| cluster.run(&["dev", "restart", "g2"]));

@@ -1,22 +1,20 @@
 //! The commands that `quorate init` prints, and the manual's procedures for the credentials that it writes.
 
-use crate::{
-    patient::TIMEOUTS,
-    process::{PROGRAM, run, until},
-    server::Server,
-    sidecars::Process,
-};
 use quorate_blobs::proto::{Blob, blobs_client::BlobsClient};
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_test_postgres::server::Server;
+use quorate_test_rig::{
+    Process, Site,
+    allowances::{self, PATIENT_TIMEOUTS},
+    binary, http, output, ports, run, until,
+};
+use rustix::process::Signal;
 use std::{
     collections::BTreeMap,
     error::Error,
     fs,
-    io::{self, Write as _},
-    net::TcpStream,
     os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
+    path::Path,
+    process::Command,
     sync::{
         Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -24,85 +22,67 @@ use std::{
     thread,
     time::{Duration, Instant, UNIX_EPOCH},
 };
-use tempfile::TempDir;
-use tokio::runtime::Runtime;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 /// How long the manual waits after the last machine has got its files.
 const RELOAD: Duration = Duration::from_secs(1);
 
 /// Three machines on loopback. They run in `live`; the operator edits `master`, and `original` stays as it was written.
-struct Site {
-    processes: Mutex<BTreeMap<String, Process>>,
+struct Machines {
+    site: Site,
+    /// The printed commands of supervisors and sidecars. Each is the name of its process, and all share the log `all`.
+    commands: Vec<String>,
     /// The printed command for the CLI, without `status`.
     cli: String,
     hosts: [String; 3],
     client: Mutex<ClientTlsConfig>,
     written: AtomicUsize,
-    runtime: Runtime,
     database: Server,
-    root: TempDir,
 }
 
-impl Drop for Site {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            eprintln!("{}", fs::read_to_string(self.path("log")).unwrap_or_default());
-        }
-    }
-}
-
-impl Site {
+impl Machines {
     fn start() -> Self {
-        // The ports are fixed, so each run has its own addresses.
-        let [.., high, low] = std::process::id().to_be_bytes();
-        let mut site = Site {
-            processes: Mutex::default(),
+        let mut machines = Machines {
+            site: Site::with_prefix("it's a site"),
+            commands: Vec::new(),
             cli: String::new(),
-            hosts: [11, 12, 13].map(|last| format!("127.{high}.{low}.{last}")),
+            hosts: ports::hosts().map(|host| host.to_string()),
             client: Mutex::default(),
             written: AtomicUsize::new(0),
-            runtime: Runtime::new().unwrap(),
             database: Server::new(),
-            root: tempfile::Builder::new().prefix("it's a site").tempdir().unwrap(),
         };
-        site.database.control("start");
-        site.sql("CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'hunter@2'");
-        let printed = site.sh(&format!(
+        machines.database.control("start");
+        machines.sql("CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'hunter@2'");
+        let printed = machines.sh(&format!(
             "mkdir {}; quorate init --out live --hosts {} --database {} --service tcp://{{host}}:2306 \
              -- quorate storage --plain --name any --listen {{host}}:2306 --data {{host}}; cp -a live master; cp -a live original",
-            site.hosts.join(" "),
-            site.hosts.join(","),
-            site.database.url().replace("postgres@", "guarded:hunter%402@"),
+            machines.hosts.join(" "),
+            machines.hosts.join(","),
+            machines.database.url().replace("postgres@", "guarded:hunter%402@"),
         ));
         let mut commands: Vec<_> = printed.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-        site.cli = commands.pop().unwrap().strip_suffix("status").unwrap().to_owned();
+        machines.cli = commands.pop().unwrap().strip_suffix("status").unwrap().to_owned();
         for command in commands {
-            site.spawn(command);
+            machines.spawn(command);
+            machines.commands.push(command.to_owned());
         }
-        site.client = site.tls("live").into();
-        site.until_shown("status", "nodes 3 of 3 healthy");
-        for host in &site.hosts {
-            until("each supervisor is ready", || site.probe(host, "readyz").ends_with("ok"));
+        machines.client = machines.tls("live").into();
+        machines.until_shown("status", "nodes 3 of 3 healthy");
+        for host in &machines.hosts {
+            until("each supervisor is ready", || machines.probe(host, "readyz").ends_with("ok"));
         }
-        site
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.root.path().join(name)
+        machines
     }
 
     fn sql(&self, statements: &str) {
-        let client = self.runtime.block_on(quorate_test_postgres::raw(&self.database.url()));
-        self.runtime.block_on(client.batch_execute(statements)).unwrap();
+        let client = self.site.runtime.block_on(quorate_test_postgres::raw(&self.database.url()));
+        self.site.runtime.block_on(client.batch_execute(statements)).unwrap();
     }
 
     fn shell(&self, script: &str) -> Command {
-        let path = format!("{}:{}", Path::new(PROGRAM).parent().unwrap().display(), std::env::var("PATH").unwrap());
-        let log = fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
-        let mut command = Command::new(PROGRAM);
-        command.args(["with-parent", "--", "sh", "-ec", script]).env("PATH", path).current_dir(&self.root);
-        command.envs(TIMEOUTS).stdin(Stdio::null()).stderr(log);
+        let path = format!("{}:{}", Path::new(binary()).parent().unwrap().display(), std::env::var("PATH").unwrap());
+        let mut command = self.site.command("sh -ec");
+        command.arg(script).env("PATH", path).envs(PATIENT_TIMEOUTS).stderr(self.site.log_file("all"));
         command
     }
 
@@ -113,26 +93,22 @@ impl Site {
     }
 
     fn spawn(&self, command: &str) {
-        let process = Process(self.shell(&format!("exec {command}")).spawn().unwrap());
-        self.processes.lock().unwrap().insert(command.to_owned(), process);
+        self.site.adopt(command, Process::spawn(&mut self.shell(&format!("exec {command}"))));
     }
 
     fn until_shown(&self, command: &str, text: &str) {
-        until(text, || self.sh(&format!("{} --timeout 20 {command} || true", self.cli)).contains(text));
+        until(text, || {
+            self.sh(&format!("{} {} {command} || true", self.cli, allowances::cli_timeout(20))).contains(text)
+        });
     }
 
     fn probe(&self, host: &str, path: &str) -> String {
-        let response = TcpStream::connect((host, 8471)).and_then(|mut socket| {
-            socket.set_read_timeout(Some(Duration::from_secs(10)))?;
-            socket.write_all(format!("GET /{path} HTTP/1.0\r\n\r\n").as_bytes())?;
-            io::read_to_string(socket)
-        });
-        response.unwrap_or_default()
+        http::get((host, 8471), &format!("/{path}")).unwrap_or_default()
     }
 
     /// Trusts the live CAs, and shows the client certificate of this copy.
     fn tls(&self, copy: &str) -> ClientTlsConfig {
-        let read = |copy: &str, name: &str| fs::read(self.path(&format!("{copy}/client/{name}"))).unwrap();
+        let read = |copy: &str, name: &str| fs::read(self.site.path(&format!("{copy}/client/{name}"))).unwrap();
         let identity = Identity::from_pem(read(copy, "tls.pem"), read(copy, "tls.key"));
         ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read("live", "ca.pem"))).identity(identity)
     }
@@ -144,13 +120,15 @@ impl Site {
         let mut request = tonic::Request::new(Blob { key: number.to_string(), data: b"data".into() });
         request.metadata_mut().insert("quorate-path", tenant.parse()?);
         request.set_timeout(Duration::from_secs(60));
-        self.runtime.block_on(async { Ok(BlobsClient::new(router.connect().await?).put(request).await.map(drop)?) })
+        self.site
+            .runtime
+            .block_on(async { Ok(BlobsClient::new(router.connect().await?).put(request).await.map(drop)?) })
     }
 
     /// Its snapshots need new connections between the sidecars.
     fn add_tenant(&self, name: &str) {
-        let add = format!("{} --timeout 60 repo add {name} --reason test --yes", self.cli);
-        until("the tenant is added", || self.shell(&add).output().unwrap().status.success());
+        let add = format!("{} {} repo add {name} --reason test --yes", self.cli, allowances::cli_timeout(60));
+        allowances::retry_command(|| output(&mut self.shell(&add)));
         self.put(name, self.tls("live")).unwrap();
         self.until_shown(&format!("explain {name}"), "Copies: 3 of 3");
     }
@@ -162,7 +140,7 @@ impl Site {
         for (host, copy) in self.hosts.iter().zip(["cp", "cp -p --remove-destination", "cp --backup"]) {
             // The token is copied last.
             let renewals = || {
-                let log = fs::read_to_string(self.path("log")).unwrap();
+                let log = self.site.log("all");
                 let token = format!("{host}/token");
                 log.lines().filter(|line| line.contains("renewed credentials") && line.contains(&token)).count()
             };
@@ -177,11 +155,10 @@ impl Site {
     }
 
     fn reload_supervisors(&self) {
-        let reloads = || fs::read_to_string(self.path("log")).unwrap().matches("configuration read again").count();
+        let reloads = || self.site.log("all").matches("configuration read again").count();
         let before = reloads();
-        for (_, process) in self.processes.lock().unwrap().iter().filter(|(line, _)| line.starts_with("quorate serve"))
-        {
-            kill_process(Pid::from_child(&process.0), Signal::HUP).unwrap();
+        for command in self.commands.iter().filter(|command| command.starts_with("quorate serve")) {
+            self.site.signal(command, Signal::HUP);
         }
         until("all have reloaded", || reloads() == before + 3);
     }
@@ -197,7 +174,7 @@ impl Site {
             let step: fn(&Self) = match line.split('#').next().unwrap().trim() {
                 "deploy" => Self::deploy,
                 "reload" => Self::reload_supervisors,
-                "renew" => |site| site.follow("Certificates"),
+                "renew" => |machines| machines.follow("Certificates"),
                 _ => {
                     script += &format!("{line}\n");
                     continue;
@@ -222,10 +199,10 @@ impl Site {
 
 #[test]
 fn the_printed_commands_start_a_cluster_whose_credentials_rotate_without_a_failed_call() {
-    let site = Site::start();
-    site.add_tenant("before");
-    until("five files of the daemon and two of each sidecar have a metric", || site.expiry().len() == 11);
-    let expiry = site.expiry();
+    let machines = Machines::start();
+    machines.add_tenant("before");
+    until("five files of the daemon and two of each sidecar have a metric", || machines.expiry().len() == 11);
+    let expiry = machines.expiry();
     for (series, time) in &expiry {
         let days = ((time - UNIX_EPOCH.elapsed().unwrap().as_secs_f64()) / 86_400.0).round();
         assert_eq!(days, if series.contains("ca\"") { 3_650.0 } else { 730.0 }, "{series}");
@@ -235,39 +212,44 @@ fn the_printed_commands_start_a_cluster_whose_credentials_rotate_without_a_faile
         let operator = scope.spawn(|| {
             for heading in ["The nodes' token", "The CA", "An API token", "The database's password"] {
                 if heading.ends_with("password") {
-                    site.sql("ALTER ROLE guarded PASSWORD 'hunter3'");
-                    site.sh("echo hunter3 >master/password.new");
+                    machines.sql("ALTER ROLE guarded PASSWORD 'hunter3'");
+                    machines.sh("echo hunter3 >master/password.new");
                 }
-                site.follow(heading);
+                machines.follow(heading);
             }
         });
         while !operator.is_finished() {
-            let tls = site.client.lock().unwrap().clone();
-            site.put("before", tls).unwrap();
+            let tls = machines.client.lock().unwrap().clone();
+            machines.put("before", tls).unwrap();
         }
     });
 
     // A failover would hide a refused node from the client.
-    assert_eq!(site.sh("grep -E 'misconfigured|unauthenticated' log || true"), "");
-    assert!(site.put("before", site.tls("original")).is_err(), "the old CA is refused");
-    assert_eq!(site.sh(&format!("{} --timeout 60 nodes || echo $?", site.cli)), "4\n", "the old API token is refused");
-    site.sh("cp master/admin.token live");
-    site.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'guarded'");
+    assert_eq!(machines.sh("grep -E 'misconfigured|unauthenticated' all.log || true"), "");
+    assert!(machines.put("before", machines.tls("original")).is_err(), "the old CA is refused");
+    assert_eq!(
+        machines.sh(&format!("{} {} nodes || echo $?", machines.cli, allowances::cli_timeout(60))),
+        "4\n",
+        "the old API token is refused"
+    );
+    machines.sh("cp master/admin.token live");
+    machines.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'guarded'");
     // A new process knows only the new credentials.
-    let (command, mut sidecar) = site.processes.lock().unwrap().pop_last().unwrap();
-    kill_process(Pid::from_child(&sidecar.0), Signal::TERM).unwrap();
-    sidecar.0.wait().unwrap();
-    site.spawn(&command.replacen("quorate sidecar", &format!("{} sidecar --join", site.cli), 1));
-    until("--join trusts --ca", || site.sh("cat log").contains("the node is in the cluster"));
-    site.until_shown("status", "nodes 3 of 3 healthy");
-    site.add_tenant("after");
+    let command = machines.commands.iter().rfind(|command| command.starts_with("quorate sidecar")).unwrap();
+    machines.site.stop(command);
+    machines.spawn(&command.replacen("quorate sidecar", &format!("{} sidecar --join", machines.cli), 1));
+    until("--join trusts --ca", || machines.site.log("all").contains("the node is in the cluster"));
+    machines.until_shown("status", "nodes 3 of 3 healthy");
+    machines.add_tenant("after");
     until("the metrics show the renewal", || {
-        site.expiry().iter().filter(|(series, time)| **time > expiry[*series]).count() == 11
+        machines.expiry().iter().filter(|(series, time)| **time > expiry[*series]).count() == 11
     });
 
-    site.sh(&format!("cp original/hosts/{0}/token live/hosts/{0}", site.hosts[0]));
-    site.until_shown("node g2", "`token` is missing or wrong");
-    site.sh("if cat master/admin.token master/hosts/*/token master/password.new | grep -qFf - log; then exit 1; fi");
+    machines.sh(&format!("cp original/hosts/{0}/token live/hosts/{0}", machines.hosts[0]));
+    machines.until_shown("node g2", "`token` is missing or wrong");
+    machines.sh(
+        "if cat master/admin.token master/hosts/*/token master/password.new | grep -qFf - all.log; then exit 1; fi",
+    );
 }
 
 #[test]

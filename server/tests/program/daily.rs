@@ -1,32 +1,20 @@
 //! What operators and scripts do on an ordinary day.
 
-use crate::process::{Cluster, Program, ask, run, until, with};
+use quorate_test_rig::{Cluster, Program, allowances, run, until, with};
 use std::fs;
 
-pub(crate) fn well(cluster: &Cluster, arguments: &[&str]) -> String {
-    let (code, said, errors) = cluster.ask(arguments);
-    assert_eq!(code, 0, "{arguments:?}: {said}{errors}");
-    said
-}
-
-/// The output of a command that only reads. On a busy machine the database can be locked for a moment.
+/// The output of a command that only reads.
 pub(crate) fn answered(program: &Program, arguments: &[&str]) -> String {
-    let mut last = (1, String::new(), String::new());
-    until("the command is answered", || {
-        last = ask(program, arguments);
-        last.0 == 0
-    });
-    last.1
+    allowances::retry_command(|| program.ask(arguments))
 }
 
 #[test]
 fn an_import_can_be_repeated_and_says_what_it_refused_by_line() {
     let program = Program::start("", &[]);
-    let folder = program.folder();
-    let file = folder.path().join("list.csv");
+    let file = program.site().path("list.csv");
     let list = |text: &str| {
         fs::write(&file, text).unwrap();
-        ask(&program, &["repo", "import", file.to_str().unwrap(), "--yes", "-o", "json"])
+        program.ask(&["repo", "import", file.to_str().unwrap(), "--yes", "-o", "json"])
     };
     let (code, said, errors) = list("path;replicas;primary\nteam/a.git;g1;g1\nteam/b.git;g1;\nteam/c.git;g7;\n");
     assert!(code == 1 && said.contains("\"created\":2"), "{said}{errors}");
@@ -37,24 +25,23 @@ fn an_import_can_be_repeated_and_says_what_it_refused_by_line() {
     let (code, said, errors) = list(elsewhere);
     assert!(code == 1 && said.contains("\"created\":1"), "{said}{errors}");
     assert!(errors.contains("line 2: team/e.git") && errors.contains("\"other\""), "{errors}");
-    // On a busy machine the database can be locked for a moment.
-    until("an unknown node is named", || {
-        let (code, _, errors) = ask(&program, &["repo", "list", "--node", "g9"]);
+    allowances::repeat_until_undisturbed("an unknown node is named", || {
+        let (code, _, errors) = program.ask(&["repo", "list", "--node", "g9"]);
         code == 2 && errors.contains("there are g1")
     });
     let (code, _, errors) = list("path;replicas;primary\n");
     assert!(code == 2 && errors.contains("no repository"), "{errors}");
-    let (_, listed, _) = ask(&program, &["repo", "list", "*/[ab].git", "-o", "tsv"]);
+    let (_, listed, _) = program.ask(&["repo", "list", "*/[ab].git", "-o", "tsv"]);
     assert!(!listed.contains("team/"), "brackets are text: {listed}");
     until("all are listed in order", || {
-        let (_, listed, _) = ask(&program, &["repo", "list", "team/?.git", "--node", "g1", "-o", "tsv"]);
+        let (_, listed, _) = program.ask(&["repo", "list", "team/?.git", "--node", "g1", "-o", "tsv"]);
         let paths: Vec<&str> = listed.lines().skip(1).filter_map(|line| line.split('\t').next()).collect();
         paths == ["team/a.git", "team/b.git", "team/d.git", "team/e.git"]
     });
-    let (_, history, _) = ask(&program, &["history"]);
+    let (_, history, _) = program.ask(&["history"]);
     assert!(!history.contains("import"), "records of repositories only when they are asked for: {history}");
     until("the imports are listed when they are asked for", || {
-        let (_, history, _) = ask(&program, &["history", "--type", "repository", "-o", "jsonl"]);
+        let (_, history, _) = program.ask(&["history", "--type", "repository", "-o", "jsonl"]);
         history.contains("repo import (4 repositories)")
     });
 }
@@ -64,7 +51,7 @@ fn an_application_may_record_repositories_and_not_remove_them() {
     let (_, token, lines) = run(&["token", "create", "shop", "--role", "application"]);
     let entry = lines.split_once("[[server.token]]").unwrap().1.trim();
     let program = Program::start(&format!("listen = \"127.0.0.1:PORT\"\n[[server.token]]\n{entry}\n"), &[]);
-    let (address, file) = (program.http(), program.folder().path().join("list"));
+    let (address, file) = (program.http(), program.site().path("list"));
     fs::write(&file, "tenant-7\n").unwrap();
     let asked = |arguments: &[&str]| with(&[("QUORATE_SERVER", &address), ("QUORATE_TOKEN", token.trim())], arguments);
     let (code, said, errors) = asked(&["repo", "import", file.to_str().unwrap(), "--yes"]);
@@ -79,9 +66,9 @@ fn an_application_may_record_repositories_and_not_remove_them() {
 fn a_zone_is_asked_about_and_drained_as_a_whole() {
     let cluster = Cluster::start();
     for (node, zone) in [("g1", "a"), ("g2", "a"), ("g3", "b")] {
-        well(&cluster, &["zone", node, zone, "--yes"]);
+        cluster.well(&["zone", node, zone, "--yes"]);
     }
-    well(&cluster, &["settings", "cluster_name=Lisbon", "--reason", "two clusters", "--yes"]);
+    cluster.well(&["settings", "cluster_name=Lisbon", "--reason", "two clusters", "--yes"]);
     until("the zones are known", || cluster.ask(&["nodes", "-o", "json"]).1.matches("\"zone\":\"a\"").count() == 2);
     until("the status names the cluster", || cluster.ask(&["status"]).1.contains("Lisbon"));
     until("the forecast is for both nodes", || {
@@ -94,15 +81,15 @@ fn a_zone_is_asked_about_and_drained_as_a_whole() {
         assert_eq!(code, 1, "one of three nodes is no write quorum: {said}{errors}");
         said.contains("is primary of nothing, but do not stop Zone a (g1, g2) yet")
     });
-    let primaries = well(&cluster, &["repo", "list", "--primary", "g1", "-o", "tsv"]);
+    let primaries = cluster.well(&["repo", "list", "--primary", "g1", "-o", "tsv"]);
     assert!(!primaries.contains(".git"), "{primaries}");
-    well(&cluster, &["undrain", "--zone", "a", "--yes"]);
+    cluster.well(&["undrain", "--zone", "a", "--yes"]);
     // With a primary its replicas can be copied before its first lookup.
     let list = cluster.folder().join("list");
     fs::write(&list, "imported/a.git\n").unwrap();
-    well(&cluster, &["repo", "import", list.to_str().unwrap(), "--new", "--yes"]);
-    assert!(well(&cluster, &["primary", "imported/a.git"]).starts_with('g'));
-    let history = well(&cluster, &["history", "--type", "operation"]);
+    cluster.well(&["repo", "import", list.to_str().unwrap(), "--new", "--yes"]);
+    assert!(cluster.well(&["primary", "imported/a.git"]).starts_with('g'));
+    let history = cluster.well(&["history", "--type", "operation"]);
     assert!(history.contains("drain --zone a") && history.contains("zone g1 a"), "{history}");
     assert_eq!(cluster.interrupt(), Some(0));
 }
@@ -110,9 +97,9 @@ fn a_zone_is_asked_about_and_drained_as_a_whole() {
 #[test]
 fn the_history_of_a_repository_has_the_same_filters_in_every_output_format() {
     let program = Program::start("", &[]);
-    let file = program.folder().path().join("list");
+    let file = program.site().path("list");
     fs::write(&file, "path,primary\na.git,g1\n").unwrap();
-    assert_eq!(ask(&program, &["repo", "import", file.to_str().unwrap(), "--yes"]).0, 0);
+    assert_eq!(program.ask(&["repo", "import", file.to_str().unwrap(), "--yes"]).0, 0);
     for format in ["table", "tsv", "json", "jsonl"] {
         let [earlier, later] =
             ["--until", "--since"].map(|filter| answered(&program, &["history", "a.git", filter, "1h", "-o", format]));
@@ -125,7 +112,7 @@ fn until_needs_no_since_and_a_timeout_may_have_a_unit() {
     let program = Program::start("", &[]);
     assert_eq!(answered(&program, &["history", "--until=3d", "--timeout=20s"]), "Nothing changed in that time.\n");
     for wrong in ["--until=400d", "--timeout=0s", "--timeout=2h", "--timeout=-1", "--timeout=nan", "--timeout=soon"] {
-        let (code, _, errors) = ask(&program, &["history", wrong]);
+        let (code, _, errors) = program.ask(&["history", wrong]);
         assert!(code == 2 && errors.contains("is not allowed"), "{wrong}: {errors}");
     }
 }

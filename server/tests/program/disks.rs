@@ -1,23 +1,11 @@
 //! Sidecars on a small disk, which is a tmpfs in a mount namespace of the test.
 
-use crate::{
-    patient::{ask, cluster},
-    process::{IS_INSIDE, until},
-    sidecars::{Client, PATH, assert_on_all_nodes_once, dev, primary, sum_of},
+use crate::sidecars::{Client, PATH, assert_on_all_nodes_once, dev, patient_cluster, primary, sum_of};
+use quorate_test_rig::{
+    allowances::{self, ask_patiently},
+    needs, until,
 };
-use std::{env, fs, path::Path, process::Command, thread};
-
-fn run_again_in_mount_namespace() {
-    let namespace = ["--map-root-user", "--mount"];
-    if !Command::new("unshare").args(namespace).arg("true").status().is_ok_and(|status| status.success()) {
-        assert!(env::var_os("CI").is_none(), "this test needs user namespaces");
-        return eprintln!("skipped: this test needs user namespaces");
-    }
-    let mut inner = Command::new("unshare");
-    inner.args(namespace).arg(env::current_exe().unwrap()).args(["--exact", thread::current().name().unwrap()]);
-    let said = String::from_utf8(inner.env(IS_INSIDE, "1").output().unwrap().stdout).unwrap();
-    assert!(said.contains("ok. 1 passed"), "{said}");
-}
+use std::{fs, path::Path, process::Command};
 
 fn shell(directory: &Path, script: &str) {
     assert!(Command::new("sh").args(["-ec", script]).current_dir(directory).status().unwrap().success(), "{script}");
@@ -25,16 +13,17 @@ fn shell(directory: &Path, script: &str) {
 
 #[test]
 fn a_primary_whose_disk_is_full_is_replaced_without_a_failed_write_and_returns_by_itself() {
-    if env::var_os(IS_INSIDE).is_none() {
-        return run_again_in_mount_namespace();
-    }
-    let cluster = cluster();
+    needs::mount_namespace(fill_and_free_the_primarys_disk);
+}
+
+fn fill_and_free_the_primarys_disk() {
+    let cluster = patient_cluster();
     let client = Client::of(&cluster, 0);
     let node = cluster.folder().join("g1");
-    let status_says = |text| ask(&cluster, &["status"]).1.contains(text);
+    let status_says = |text| ask_patiently(&cluster, &["status"]).1.contains(text);
     let make_primary = || {
-        until("g1 is primary", || {
-            ask(&cluster, &["switchover", PATH, "--to", "g1", "--yes"]);
+        allowances::repeat_until_undisturbed("g1 is primary", || {
+            ask_patiently(&cluster, &["switchover", PATH, "--to", "g1", "--yes"]);
             client.get("first", &[]).is_ok() && primary(&cluster) == "g1"
         })
     };

@@ -1,9 +1,7 @@
 //! What has happened to a node while it was down is found and repaired without a call.
 
-use crate::{
-    process::{Cluster, until},
-    sidecars::{PATH, assert_on_all_nodes_once, cluster, data, dev, file, primary, replica},
-};
+use crate::sidecars::{PATH, assert_on_all_nodes_once, cluster, data, dev, file, primary, replica};
+use quorate_test_rig::{Cluster, until};
 use rustix::process::Signal;
 use std::fs;
 

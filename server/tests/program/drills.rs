@@ -1,8 +1,10 @@
 //! Maintenance of a whole cluster of processes, with a client that writes all the time.
 
-use crate::{
-    process::{Cluster, until},
-    server::Server,
+use quorate_test_postgres::server::Server;
+use quorate_test_rig::{
+    Cluster,
+    allowances::{self, IDLE_REPOSITORY},
+    until,
 };
 use std::{
     io::{Read, Write},
@@ -11,21 +13,11 @@ use std::{
     thread,
 };
 
-/// On a busy machine the replicas of the repository with writes can be outdated at any moment.
-const IDLE: &str = "group/project-0003.git";
-
-/// Runs a command that must succeed.
-pub(crate) fn well(cluster: &Cluster, arguments: &[&str]) -> String {
-    let (code, said, errors) = cluster.ask(arguments);
-    assert_eq!(code, 0, "{arguments:?}: {said}{errors}");
-    said
-}
-
 /// Moves all primaries off a node, and waits until the other replicas of the busy repository have caught up.
 fn drain(cluster: &Cluster, node: &str) {
     let arguments =
         ["drain", node, "--wait", "--wait-timeout", "1m", "--for", "5m", "--reason", "kernel update", "--yes"];
-    let said = well(cluster, &arguments);
+    let said = cluster.well(&arguments);
     assert!(said.contains("can be stopped"), "{said}");
 }
 
@@ -40,7 +32,7 @@ fn a_drain_waits_until_the_node_is_not_needed_for_a_write_quorum() {
     assert!(errors.contains("gave up after 1s"), "{errors}");
     thread::scope(|scope| {
         scope.spawn(|| drain(&cluster, "g2"));
-        until("the drain has begun", || well(&cluster, &["history"]).contains("kernel update"));
+        until("the drain has begun", || cluster.well(&["history"]).contains("kernel update"));
         assert_eq!(cluster.run(&["dev", "restart", "g3"]).0, 0);
     });
     assert_eq!(cluster.interrupt(), Some(0));
@@ -48,14 +40,14 @@ fn a_drain_waits_until_the_node_is_not_needed_for_a_write_quorum() {
 
 #[test]
 fn nodes_and_supervisors_are_restarted_one_by_one_without_a_failed_write() {
-    let mut cluster = Cluster::start();
+    let cluster = Cluster::start();
     for node in ["g1", "g2", "g3"] {
         drain(&cluster, node);
         let (code, said, errors) = cluster.run(&["dev", "kill", node]);
         assert!(code == 0 && said.contains("no write waited"), "{said}{errors}");
         let (code, said, errors) = cluster.run(&["dev", "restart", node]);
         assert!(code == 0 && said.contains("up to date"), "{said}{errors}");
-        well(&cluster, &["undrain", node, "--yes"]);
+        cluster.well(&["undrain", node, "--yes"]);
     }
     for supervisor in 1..=3 {
         cluster.stop_supervisor(supervisor);
@@ -63,14 +55,15 @@ fn nodes_and_supervisors_are_restarted_one_by_one_without_a_failed_write() {
     }
     let (code, said, errors) = cluster.run(&["dev", "writes"]);
     assert!(code == 0 && said.contains(" 0 lost") && said.contains(" 0 failed"), "{said}{errors}");
-    let history = well(&cluster, &["history"]);
+    let history = cluster.well(&["history"]);
     assert!(history.contains("drain g1 --for 5m") && history.contains("kernel update"), "{history}");
     assert_eq!(cluster.interrupt(), Some(0));
 }
 
 #[test]
 fn a_drain_whose_supervisor_is_killed_is_finished_by_another_one() {
-    let mut cluster = Cluster::start();
+    // With all its repositories, so that the drain lasts.
+    let cluster = Cluster::launch(&[], &[]);
     let drained = thread::scope(|scope| {
         let draining = scope.spawn(|| cluster.ask(&["drain", "g2", "--yes"]));
         cluster.kill_supervisor(1);
@@ -79,7 +72,7 @@ fn a_drain_whose_supervisor_is_killed_is_finished_by_another_one() {
     assert!([0, 1].contains(&drained.0), "{drained:?}");
     drain(&cluster, "g2");
     cluster.start_supervisor(1);
-    let (code, _, errors) = cluster.ask(&["switchover", IDLE, "--to", "g2", "--yes"]);
+    let (code, _, errors) = cluster.ask(&["switchover", IDLE_REPOSITORY, "--to", "g2", "--yes"]);
     assert!(code == 4 && errors.contains("undrain it first"), "{errors}");
     // No other node is left, so a script must not go on and stop this one.
     assert_eq!(cluster.run(&["dev", "kill", "g3"]).0, 0);
@@ -94,17 +87,12 @@ fn a_drain_whose_supervisor_is_killed_is_finished_by_another_one() {
 #[test]
 fn of_two_operators_at_the_same_time_one_is_refused() {
     let cluster = Cluster::start();
-    let primary = well(&cluster, &["primary", "group/busy.git"]);
+    let primary = cluster.well(&["primary", "group/busy.git"]);
     let [from, epoch, _] = primary.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{primary}") };
     let others: Vec<&str> = ["g1", "g2", "g3"].into_iter().filter(|name| *name != from).collect();
     let switch = |to: &str, more: &[&str]| {
         let arguments = [["switchover", "group/busy.git", "--expect", epoch, "--to", to].as_slice(), more].concat();
-        let mut result = Default::default();
-        until("the replica is up to date", || {
-            result = cluster.ask(&arguments);
-            !result.2.contains("its replica is outdated")
-        });
-        result
+        allowances::retry_lagging_switchover(|| cluster.ask(&arguments))
     };
     let (code, _, errors) = switch(others[0], &[]);
     assert!(code == 2 && errors.contains("--yes"), "nobody can answer the question: {errors}");
@@ -127,7 +115,7 @@ fn switchovers_during_a_restart_of_the_database_are_done_once_or_refused() {
     database.control("start");
     let cluster = Cluster::start_with(&["--database", &database.url()]);
     let switch = |to: &str| cluster.ask(&["switchover", "group/busy.git", "--to", to, "--yes"]);
-    let primary = || well(&cluster, &["primary", "group/busy.git"]);
+    let primary = || cluster.well(&["primary", "group/busy.git"]);
     let is_restarted = AtomicBool::new(false);
     thread::scope(|scope| {
         let switching = scope.spawn(|| {
@@ -149,7 +137,7 @@ fn switchovers_during_a_restart_of_the_database_are_done_once_or_refused() {
         switching.join().unwrap();
     });
     for to in ["g1", "g2"] {
-        until("the repository can be moved", || switch(to).0 == 0);
+        allowances::retry_command(|| switch(to));
         assert!(primary().starts_with(to), "{}", primary());
     }
     let (_, said, errors) = cluster.run(&["dev", "writes"]);
@@ -160,10 +148,10 @@ fn switchovers_during_a_restart_of_the_database_are_done_once_or_refused() {
 #[test]
 fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
     let cluster = Cluster::start();
-    let primary = well(&cluster, &["primary", IDLE]);
+    let primary = cluster.well(&["primary", IDLE_REPOSITORY]);
     let to = if primary.starts_with("g1") { "g2" } else { "g1" };
     let body = format!(
-        r#"{{"operation":{{"do":"switchover","repository":{{"path":"{IDLE}"}},"to":"{to}"}},"reason":"a dying client"}}"#
+        r#"{{"operation":{{"do":"switchover","repository":{{"path":"{IDLE_REPOSITORY}"}},"to":"{to}"}},"reason":"a dying client"}}"#
     );
     let request = format!(
         "POST /api/v1/operations HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n\
@@ -176,8 +164,8 @@ fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
         connection
     };
     drop(send());
-    until("the repository has moved", || well(&cluster, &["primary", IDLE]).starts_with(to));
-    let moved = well(&cluster, &["primary", IDLE]);
+    until("the repository has moved", || cluster.well(&["primary", IDLE_REPOSITORY]).starts_with(to));
+    let moved = cluster.well(&["primary", IDLE_REPOSITORY]);
     let mut answer = String::new();
     until("the operation has ended", || {
         answer.clear();
@@ -185,25 +173,32 @@ fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
         !answer.contains("\"running\"")
     });
     assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("\"done\""), "{answer}");
-    assert_eq!(well(&cluster, &["primary", IDLE]), moved, "it acted once");
-    until("the history shows it once", || well(&cluster, &["history"]).matches("a dying client").count() == 1);
+    assert_eq!(cluster.well(&["primary", IDLE_REPOSITORY]), moved, "it acted once");
+    until("the history shows it once", || cluster.well(&["history"]).matches("a dying client").count() == 1);
     assert_eq!(cluster.interrupt(), Some(0));
 }
 
 #[test]
 fn a_pause_ends_by_itself_although_its_maker_is_dead() {
     let pause_and_die = |cluster: &Cluster, duration| {
-        let maker = cluster.folder().join("s1.sock").display().to_string();
-        well(
-            cluster,
-            &["--server", &maker, "--timeout", "30s", "pause", "--for", duration, "--reason", "a test", "--yes"],
-        );
+        let timeout = allowances::cli_timeout(30);
+        cluster.well(&[
+            "--server",
+            cluster.socket(),
+            &timeout,
+            "pause",
+            "--for",
+            duration,
+            "--reason",
+            "a test",
+            "--yes",
+        ]);
         cluster.kill_supervisor(1);
     };
-    let mut cluster = Cluster::start();
+    let cluster = Cluster::start();
     // A short pause could end before the status has shown its effect.
     pause_and_die(&cluster, "1h");
-    let primary = well(&cluster, &["primary", "group/busy.git"]);
+    let primary = cluster.well(&["primary", "group/busy.git"]);
     let node = &primary[..2];
     cluster.run(&["dev", "kill", node]);
     until("the primary is down", || {
@@ -217,7 +212,7 @@ fn a_pause_ends_by_itself_although_its_maker_is_dead() {
         let (code, now, _) = cluster.ask(&["primary", "group/busy.git"]);
         code == 0 && !now.starts_with(node)
     });
-    let left = well(&cluster, &["history"]);
+    let left = cluster.well(&["history"]);
     assert!(left.contains("pause --for 5s"), "{left}");
     assert_eq!(cluster.interrupt(), Some(0));
 }

@@ -1,10 +1,10 @@
 //! Exit codes that need a failure of their own. All are listed in `tests/released`.
 
-use crate::process::run;
 use quorate_server::{
     model::{Answer, Source, VERSION},
     operations::OperationReport,
 };
+use quorate_test_rig::run;
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},

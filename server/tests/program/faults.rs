@@ -1,17 +1,14 @@
 //! Drills that kill and freeze the processes of a cluster. `tests/drills.md` tells their stories.
 
-use crate::{
-    copies::up_to_date,
-    drills::well,
-    process::{Cluster, Program, run, until},
-    server::Server,
-};
+use crate::copies::up_to_date;
 use quorate::{
     fencing::{Claim, FenceRefusal},
     rules::election::Primary,
 };
 use quorate_blobs::proto::{Blob, ListRequest, blobs_client::BlobsClient};
 use quorate_server::model;
+use quorate_test_postgres::server::Server;
+use quorate_test_rig::{Cluster, Program, allowances, run, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::{
@@ -117,26 +114,29 @@ fn d01_a_thawed_primary_acknowledges_nothing() {
 #[test]
 fn d26_replicas_on_one_generation_hold_the_same_objects() {
     let cluster = Cluster::start_with(&["--library"]);
-    let router = format!("127.0.0.1:{}", cluster.port + 10);
+    let router = cluster.router(0).to_string();
     let write = |key| put(&router, Request::new(blob(key)), &[("quorate-path", IDLE)]);
-    well(&cluster, &["priority", "g3", "200", "--yes"]);
-    until("all have the first write", || write("1").is_ok_and(|applied| applied.split(',').count() == 3));
+    cluster.well(&["priority", "g3", "200", "--yes"]);
+    allowances::retry_calls("all have the first write", || {
+        write("1").is_ok_and(|applied| applied.split(',').count() == 3)
+    });
     up_to_date(&cluster);
-    until("g1 is primary", || cluster.ask(&["switchover", IDLE, "--to", "g1", "--yes"]).0 == 0);
+    allowances::retry_command(|| cluster.ask(&["switchover", IDLE, "--to", "g1", "--yes"]));
 
     // A write that g1 and g2 apply, and that is never acknowledged.
     let [g1, g2, g3] = ["g1", "g2", "g3"].map(|node| address(&cluster, node));
     let only_g2 =
         [("quorate-replicas", &*format!("g2={g2}")), ("quorate-primary-address", &g1), ("quorate-copies", "2")];
-    until("g2 has the tail", || {
+    allowances::retry_calls("g2 has the tail", || {
         put(&g1, fenced(&primary(&cluster, IDLE), blob("7")), &only_g2).is_ok_and(|applied| applied == "g1,g2")
     });
     act(&cluster, &["kill", "g1"]);
-    until("both have the next write", || write("8").is_ok());
+    allowances::retry_calls("both have the next write", || write("8").is_ok());
 
     let new = primary(&cluster, IDLE);
     let held = [g2, g3].map(|node| keys(&node, &new).unwrap());
-    // On a busy machine g3 may have been voted down for a moment, so that g2 took over with its tail.
+    // If g3 was voted down for a moment, g2 has taken over with its tail.
+    assert!(new.storage == "g3" || allowances::SPURIOUS_FAILOVERS);
     let expected = if new.storage == "g3" { vec!["1", "8"] } else { vec!["1", "7", "8"] };
     assert_eq!(held, [expected.clone(), expected]);
     assert_eq!(cluster.interrupt(), Some(0));
@@ -169,17 +169,14 @@ fn without_two_supervisors(voter_ttl: &str, before_the_kill: impl FnOnce(&Cluste
     let mut database = Server::new();
     database.control("start");
     let cluster = Cluster::start_with(&["--database", &database.url()]);
-    well(
-        &cluster,
-        &[
-            "settings",
-            &format!("voter_ttl={voter_ttl}"),
-            &format!("vote_ttl={voter_ttl}"),
-            "--reason",
-            "drill",
-            "--yes",
-        ],
-    );
+    cluster.well(&[
+        "settings",
+        &format!("voter_ttl={voter_ttl}"),
+        &format!("vote_ttl={voter_ttl}"),
+        "--reason",
+        "drill",
+        "--yes",
+    ]);
     up_to_date(&cluster);
     until("all vote for all", || data(&cluster, &["nodes"]).to_string().matches("\"opinion\":\"up\"").count() == 9);
     (2..=3).for_each(|supervisor| cluster.signal_supervisor(supervisor, Signal::STOP));
@@ -225,15 +222,15 @@ fn d21_of_two_processes_with_one_name_the_newer_votes() {
     // Started again, the older one must not take the name back, or both would alternate forever.
     let (code, _, errors) = run(&["serve", "--with-parent", "--config", file.to_str().unwrap()]);
     assert_eq!(code, 6, "{errors}");
-    until("the newer one votes", || crate::process::ask(&newer, &["supervisors"]).0 == 0);
+    until("the newer one votes", || newer.ask(&["supervisors"]).0 == 0);
     assert_eq!(newer.stop(), Some(0));
 }
 
 #[test]
 fn d21_a_supervisor_restarted_within_a_second_votes_at_once() {
-    let mut cluster = Cluster::start_with(&["--supervisors", "2"]);
+    let cluster = Cluster::start_with(&["--supervisors", "2"]);
     // So the killed process's registration cannot have expired.
-    well(&cluster, &["settings", "voter_ttl=10m", "--reason", "drill", "--yes"]);
+    cluster.well(&["settings", "voter_ttl=10m", "--reason", "drill", "--yes"]);
     cluster.kill_supervisor(2);
     cluster.start_supervisor(2);
     up_to_date(&cluster);

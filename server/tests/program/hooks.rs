@@ -1,40 +1,29 @@
 //! `quorate events --run`.
 
-use crate::{
-    daily::well,
-    process::{Cluster, PROGRAM, Program, ask, until, with},
-};
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_test_rig::{Cluster, Process, Program, binary, child_command, until, with};
+use rustix::process::Signal;
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
-/// `quorate events --run`, which ends with this value.
-struct Hook(Child);
-
-impl Hook {
-    fn start(program: &Path, position: &Path, server: &str) -> Hook {
-        let mut command = Command::new(PROGRAM);
-        command.args(["events", "--run"]).arg(program).arg("--position").arg(position).env("QUORATE_SERVER", server);
-        Hook(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
-    }
+/// `quorate events --run`.
+fn hook_command(script: &Path, position: &Path, server: &str) -> Command {
+    let mut command = child_command(binary());
+    command.args(["events", "--run"]).arg(script).arg("--position").arg(position).env("QUORATE_SERVER", server);
+    command
 }
 
-impl Drop for Hook {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start_hook(script: &Path, position: &Path, server: &str) -> Process {
+    Process::spawn(hook_command(script, position, server).stderr(Stdio::null()))
 }
 
 #[test]
 fn a_program_is_run_for_each_change_also_for_those_while_it_was_stopped() {
     let program = Program::start("", &[]);
-    let folder = program.folder();
-    let [script, position, seen, failed] = ["hook", "position", "seen", "failed"].map(|name| folder.path().join(name));
+    let [script, position, seen, failed] = ["hook", "position", "seen", "failed"].map(|name| program.site().path(name));
     // It fails once, and gets the same change again.
     let text = format!(
         "#!/bin/sh\nif [ ! -e {failed} ]; then touch {failed}; exit 1; fi\ncat >> {seen}\n",
@@ -53,7 +42,7 @@ fn a_program_is_run_for_each_change_also_for_those_while_it_was_stopped() {
         let (code, said, errors) = with(&[("QUORATE_SERVER", &server)], arguments);
         assert_eq!(code, 0, "{said}{errors}");
     };
-    let hook = Hook::start(&script, &position, &server);
+    let hook = start_hook(&script, &position, &server);
     until("it knows where it begins", || fs::read_to_string(&position).is_ok_and(|text| text.contains('{')));
     let run = ["events", "--run", script.to_str().unwrap(), "--position", position.to_str().unwrap()];
     let (code, _, errors) = with(&[("QUORATE_SERVER", &server)], &run);
@@ -62,19 +51,20 @@ fn a_program_is_run_for_each_change_also_for_those_while_it_was_stopped() {
     until("the change arrives at the second attempt", || arrived(true) && failed.exists());
     drop(hook);
     operate(&["resume", "--yes"]);
-    let _hook = Hook::start(&script, &position, &server);
+    let _hook = start_hook(&script, &position, &server);
     until("the change of the time between arrives", || arrived(false));
 }
 
 #[test]
 fn a_program_learns_that_a_node_is_down_before_the_primaries_that_left_it() {
-    let cluster = Cluster::start();
-    let primary = well(&cluster, &["primary", "group/busy.git"]);
+    // With all its repositories, so that many failovers compete with the verdict.
+    let cluster = Cluster::launch(&[], &[]);
+    let primary = cluster.well(&["primary", "group/busy.git"]);
     let folder = tempfile::tempdir().unwrap();
     let [script, position, seen] = ["hook", "position", "seen"].map(|name| folder.path().join(name));
     fs::write(&script, format!("#!/bin/sh\ncat >> {}\n", seen.display())).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-    let _hook = Hook::start(&script, &position, &cluster.servers());
+    let _hook = start_hook(&script, &position, cluster.servers());
     until("it knows where it begins", || fs::read_to_string(&position).is_ok_and(|text| text.contains('{')));
     assert!(cluster.kill_node(primary.split(' ').next().unwrap()));
     let order = || {
@@ -96,8 +86,7 @@ fn executable(path: &Path, text: &str) {
 /// starts it again. Returns what the second run saw of that child.
 fn second_run(then: &str, signal: Option<Signal>) -> String {
     let program = Program::start("", &[]);
-    let folder = program.folder();
-    let [script, position, child, seen] = ["hook", "position", "child", "seen"].map(|name| folder.path().join(name));
+    let [script, position, child, seen] = ["hook", "position", "child", "seen"].map(|name| program.site().path(name));
     let text = r#"#!/bin/sh
 cd "$(dirname "$0")"
 if [ -e child ]; then
@@ -112,14 +101,14 @@ echo $! > child.new && mv child.new child
 "#;
     executable(&script, &format!("{text}{then}\n"));
     let server = program.socket().display().to_string();
-    let mut hook = Hook::start(&script, &position, &server);
+    let mut hook = start_hook(&script, &position, &server);
     until("it knows where it begins", || fs::read_to_string(&position).is_ok_and(|text| text.contains('{')));
-    assert_eq!(ask(&program, &["pause", "--for", "1h", "--yes"]).0, 0);
+    assert_eq!(program.ask(&["pause", "--for", "1h", "--yes"]).0, 0);
     until("the first run has begun", || child.exists());
     if let Some(signal) = signal {
-        kill_process(Pid::from_child(&hook.0), signal).unwrap();
-        hook.0.wait().unwrap();
-        hook = Hook::start(&script, &position, &server);
+        hook.signal(signal);
+        hook.wait();
+        hook = start_hook(&script, &position, &server);
     }
     until("the second run has ended", || fs::read_to_string(&seen).is_ok_and(|text| text.contains('\n')));
     drop(hook);
@@ -141,8 +130,7 @@ fn no_process_of_a_failed_run_is_left_at_its_retry() {
 #[test]
 fn a_program_that_cannot_be_started_is_reported_before_the_first_change() {
     let program = Program::start("", &[]);
-    let folder = program.folder();
-    let [script, position, errors] = ["hook", "position", "errors"].map(|name| folder.path().join(name));
+    let [script, position, errors] = ["hook", "position", "errors"].map(|name| program.site().path(name));
     for (text, expected) in [
         ("#!/no/such/shell\n", "\"/no/such/shell\""),
         ("#!/bin/sh\r\n", "Windows line endings"),
@@ -150,13 +138,11 @@ fn a_program_that_cannot_be_started_is_reported_before_the_first_change() {
         ("echo hello\n", "#!/bin/sh"),
     ] {
         executable(&script, text);
-        let mut command = Command::new(PROGRAM);
-        command.args(["events", "--run"]).arg(&script).arg("--position").arg(&position);
-        command.env("QUORATE_SERVER", program.socket()).stderr(fs::File::create(&errors).unwrap());
-        let mut hook = Hook(command.spawn().unwrap());
-        until("it ends, or begins to follow the changes", || hook.0.try_wait().unwrap().is_some() || position.exists());
+        let mut command = hook_command(&script, &position, program.socket().to_str().unwrap());
+        let mut hook = Process::spawn(command.stderr(fs::File::create(&errors).unwrap()));
+        until("it ends, or begins to follow the changes", || hook.has_ended() || position.exists());
         let said = fs::read_to_string(&errors).unwrap();
         assert!(said.contains(expected), "{text:?}: {said}");
-        assert_eq!(hook.0.wait().unwrap().code(), Some(2));
+        assert_eq!(hook.wait(), Some(2));
     }
 }

@@ -1,25 +1,25 @@
 //! `repo import` records as up to date only what its list says has the data.
 
-use crate::{
-    daily::answered,
-    patient,
-    process::{Node, Program, ask, run, until},
-    sidecars::Client,
-};
+use crate::{daily::answered, sidecars::Client};
 use quorate_blobs::proto::{Blob, blobs_client::BlobsClient};
+use quorate_test_rig::{
+    Cluster, Program, SilentNode,
+    allowances::{PATIENT_TIMEOUTS, ask_patiently},
+    run, until,
+};
 use serde_json::{Value, json};
 use std::fs;
 
 /// A supervisor with a second virtual storage `two`, whose nodes `g2` and `g3` never answer.
 struct Two {
     program: Program,
-    _nodes: [Node; 2],
+    _nodes: [SilentNode; 2],
 }
 
 impl Two {
     fn start() -> Two {
-        let nodes = [Node::start(), Node::start()];
-        let [g2, g3] = nodes.each_ref().map(Node::address);
+        let nodes = [SilentNode::start(), SilentNode::start()];
+        let [g2, g3] = nodes.each_ref().map(SilentNode::address);
         let storage = format!(
             "[[virtual_storage]]\nname = 'two'\nnode = [{{ storage = 'g2', address = '{g2}' }}, {{ storage = 'g3', address = '{g3}' }}]\n"
         );
@@ -27,10 +27,10 @@ impl Two {
     }
 
     fn import(&self, list: &str, options: &[&str]) -> (i32, String) {
-        let file = self.program.folder().path().join("list");
+        let file = self.program.site().path("list");
         fs::write(&file, list).unwrap();
         let command = ["repo", "import", file.to_str().unwrap(), "--virtual-storage", "two", "--yes"];
-        let (code, said, errors) = ask(&self.program, &[&command, options].concat());
+        let (code, said, errors) = self.program.ask(&[&command, options].concat());
         (code, said + &errors)
     }
 
@@ -83,16 +83,16 @@ fn a_repository_that_was_added_on_all_sidecars_is_reported_with_commands_that_le
     // No import ends while this file exists.
     let hold = tempfile::NamedTempFile::new().unwrap();
     let import = format!("--import=sh -c 'while test -e {}; do sleep 0.2; done'", hold.path().display());
-    let cluster = patient::empty_cluster(&["--export=echo data", &import, "--remove=true"]);
+    let cluster = Cluster::empty(&PATIENT_TIMEOUTS, &["--export=echo data", &import, "--remove=true"]);
     let change = |command: &str| {
         let words: Vec<_> = command.split_whitespace().skip(1).chain(["--yes", "--reason=test"]).collect();
-        let (code, said, errors) = patient::ask(&cluster, &words);
+        let (code, said, errors) = ask_patiently(&cluster, &words);
         assert_eq!(code, 0, "{command}: {said}{errors}");
     };
     change("quorate repo add old --replica g1 --replica g2 --replica g3");
 
     let caller = tokio::runtime::Runtime::new().unwrap();
-    let mut blobs = caller.block_on(BlobsClient::connect(format!("http://127.0.0.1:{}", cluster.port + 10))).unwrap();
+    let mut blobs = caller.block_on(BlobsClient::connect(format!("http://{}", cluster.router(0)))).unwrap();
     caller.spawn(async move {
         loop {
             let mut request = tonic::Request::new(Blob { key: "waits".to_owned(), data: b"data".into() });
@@ -107,7 +107,7 @@ fn a_repository_that_was_added_on_all_sidecars_is_reported_with_commands_that_le
     });
     let mut explained = String::new();
     until("the step and the commands are shown", || {
-        explained = patient::ask(&cluster, &["explain", "old"]).1;
+        explained = ask_patiently(&cluster, &["explain", "old"]).1;
         explained.contains("for the service's import") && explained.contains("meanwhile: ")
     });
     drop(caller);

@@ -15,46 +15,42 @@ mod hooks;
 mod import;
 mod parent;
 mod paths;
-mod patient;
 mod placement;
-mod process;
 mod recovery;
-use quorate_test_postgres::server;
 mod sidecars;
-mod site;
 #[cfg(feature = "otlp")]
 mod spans;
 mod stored;
 mod story;
 mod surroundings;
+mod tenants;
 mod tutorial;
 
-use process::{Node, Program, ask, run, until};
+use quorate_test_rig::{Cluster, Program, SilentNode, run, until, with};
 use std::{fs, os::unix::fs::PermissionsExt, os::unix::net::UnixDatagram, time::Duration};
 
 #[test]
 fn an_orderly_end_leaves_one_whole_database_file() {
     // A stop while it starts, and one while its nodes change.
-    let log = |folder: &tempfile::TempDir| folder.path().join("q.db-wal").exists();
+    let log = |program: &Program| program.site().path("q.db-wal").exists();
     for _ in 0..5 {
         let program = Program::start("", &[]);
-        let folder = program.folder();
         assert_eq!(program.stop(), Some(0));
-        assert!(!log(&folder), "all data is in the file");
+        assert!(!log(&program), "all data is in the file");
     }
     let program = Program::start("", &[]);
-    let (file, folder) = (program.file(), program.folder());
+    let file = program.file();
     assert_eq!(program.stop(), Some(0));
     for arguments in [["migrate", "--config"], ["status", "--direct"]] {
         let (code, _, errors) = run(&[arguments.as_slice(), &[file.to_str().unwrap()]].concat());
-        assert!([0, 1].contains(&code) && !log(&folder), "{arguments:?}: {errors}");
+        assert!([0, 1].contains(&code) && !log(&program), "{arguments:?}: {errors}");
     }
 }
 
 #[test]
 fn it_serves_on_its_socket_and_stops_politely() {
     let program = Program::start("", &[]);
-    let (code, status, _) = ask(&program, &["status", "-o", "json"]);
+    let (code, status, _) = program.ask(&["status", "-o", "json"]);
     assert!([0, 1].contains(&code), "{status}");
     assert!(status.contains("\"from\":\"s1\""), "{status}");
     let mode = fs::metadata(program.socket()).unwrap().permissions().mode();
@@ -67,18 +63,17 @@ fn it_serves_on_its_socket_and_stops_politely() {
 #[test]
 fn without_a_supervisor_the_status_comes_from_the_database() {
     let program = Program::start("", &[]);
-    let (file, folder) = (program.file(), program.folder());
+    let file = program.file();
     assert_eq!(program.stop(), Some(0));
     assert_eq!(run(&["status", "--server", "/nowhere/q.sock"]).0, 3);
     let (code, status, errors) = run(&["status", "--direct", file.to_str().unwrap()]);
     assert_eq!(code, 1, "g1 has no verdict: {errors}");
     assert!(status.contains("g1") && status.contains("automatic failover"), "{status}");
-    drop(folder);
 }
 
 #[test]
 fn the_file_is_read_again_at_sighup_and_a_broken_one_changes_nothing() {
-    let node = Node::start();
+    let node = SilentNode::start();
     let program = Program::start("", &[]);
     let file = program.file();
     let before = fs::read_to_string(&file).unwrap();
@@ -88,11 +83,11 @@ fn the_file_is_read_again_at_sighup_and_a_broken_one_changes_nothing() {
     )
     .unwrap();
     program.hang_up();
-    until("the added node is listed", || ask(&program, &["nodes"]).1.contains("g2"));
+    until("the added node is listed", || program.ask(&["nodes"]).1.contains("g2"));
     fs::write(&file, "nonsense").unwrap();
     program.hang_up();
     until("the problem is logged", || program.log().contains("configuration not changed"));
-    assert!(ask(&program, &["nodes"]).1.contains("g2"), "the last good configuration stays");
+    assert!(program.ask(&["nodes"]).1.contains("g2"), "the last good configuration stays");
 }
 
 /// The event loop would neither probe nor vote meanwhile, and the supervisor would recuse itself.
@@ -102,13 +97,13 @@ fn a_large_file_is_read_on_another_thread() {
     let nodes =
         (0..10_000).map(|node| format!("\n[[virtual_storage.node]]\nstorage = \"n{node}\"\naddress = \"n{node}\""));
     let text = fs::read_to_string(program.file()).unwrap();
-    let head =
-        text.replace("node = [{ storage = \"g1\", address = \"tcp://127.0.0.1:1\" }]", &nodes.collect::<String>());
+    let listed = text.lines().find(|line| line.starts_with("node = ")).unwrap();
+    let head = text.replace(listed, &nodes.collect::<String>());
     fs::write(program.file(), head).unwrap();
-    let before = program.work();
+    let before = program.cpu_times();
     program.hang_up();
     until("the file is refused", || program.log().contains("configuration not changed"));
-    let [event_loop, all] = [0, 1].map(|which| program.work()[which] - before[which]);
+    let [event_loop, all] = [0, 1].map(|which| program.cpu_times()[which] - before[which]);
     assert!(event_loop < all / 4, "{event_loop:?} of {all:?}");
 }
 
@@ -128,7 +123,7 @@ fn a_file_without_an_end_is_refused_at_once() {
 #[test]
 fn an_empty_token_file_is_enough_for_the_socket() {
     let program = Program::start("", &[]);
-    let (code, _, errors) = process::ask(&program, &["--token-file", "/dev/null", "repo", "list"]);
+    let (code, _, errors) = program.ask(&["--token-file", "/dev/null", "repo", "list"]);
     assert_eq!(code, 0, "{errors}");
 }
 
@@ -161,7 +156,7 @@ fn tcp_needs_a_token_and_its_role_is_obeyed() {
     let program = Program::start(&format!("listen = \"127.0.0.1:PORT\"\n[[server.token]]\n{entry}\n"), &[]);
     let server = program.http();
     let asked = |variables: &[(&str, &str)], arguments: &[&str]| {
-        process::with(variables, &[&["--server", server.as_str()], arguments].concat())
+        with(variables, &[&["--server", server.as_str()], arguments].concat())
     };
     assert_eq!(asked(&[], &["nodes"]).0, 4, "no token");
     assert_eq!(asked(&[("QUORATE_TOKEN", "quorate_wrong")], &["nodes"]).0, 4);
@@ -185,7 +180,7 @@ fn a_renewed_certificate_is_used_without_a_restart_or_a_signal() {
     let server = program.http().replace("http://127.0.0.1", "https://localhost");
     let asked = |trusted: &str| {
         let variables = [("QUORATE_TOKEN", token.trim()), ("SSL_CERT_FILE", trusted)];
-        process::with(&variables, &["--server", &server, "nodes"])
+        with(&variables, &["--server", &server, "nodes"])
     };
     let (code, nodes, errors) = asked(&path("old.pem"));
     assert!(nodes.contains("g1"), "{code}: {errors}");
@@ -207,7 +202,7 @@ fn a_renewed_certificate_is_used_without_a_restart_or_a_signal() {
     let (trusted, certificate, key) = (path("cert.pem"), path("client.pem"), path("client.key"));
     let identified = || {
         let identity = ["--certificate", certificate.as_str(), "--key", &key];
-        process::with(
+        with(
             &[("SSL_CERT_FILE", &trusted)],
             &[["--server", server.as_str()].as_slice(), &identity, &["nodes"]].concat(),
         )
@@ -256,7 +251,7 @@ fn a_silent_supervisor_is_named_and_the_next_one_answers() {
 
 #[test]
 fn a_cluster_to_try_fails_over_without_a_lost_write_and_leaves_nothing() {
-    let cluster = process::Cluster::start();
+    let cluster = Cluster::start();
     let (code, primary, errors) = cluster.ask(&["primary", "group/busy.git"]);
     assert_eq!(code, 0, "{errors}");
     let primary = primary.split(' ').next().unwrap().to_owned();

@@ -1,19 +1,13 @@
 //! The sidecar as the parent of its service, and the paths that it lets through.
 
-use crate::{
-    patient::{ask, empty_cluster},
-    process::{PROGRAM, until},
-    sidecars::{Client, Process},
+use crate::sidecars::Client;
+use quorate_test_rig::{
+    Cluster, Process,
+    allowances::{PATIENT_TIMEOUTS, ask_patiently},
+    binary, child_command, http, is_running, needs, ports, until,
 };
 use rustix::process::{Pid, Signal, kill_process};
-use std::{
-    fs,
-    io::{self, Write as _},
-    net::{TcpListener, TcpStream},
-    os::unix::net::UnixListener,
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::{fs, os::unix::net::UnixListener, path::Path, process::Stdio};
 use tonic::Code;
 
 /// Its worker ignores SIGTERM, and has the lock as its input.
@@ -21,12 +15,12 @@ const WITH_WORKER: &str =
     "exec 3<&0; sh -c 'trap \"\" TERM; echo $$ >worker; exec sleep 100' <&3 & echo $$ >service; exec sleep 100";
 
 fn sidecar(directory: &Path, prefix: &[&str], flags: &[&str], script: &str) -> Process {
-    let mut command = Command::new(PROGRAM);
-    command.args(["with-parent", "--"]).args(prefix);
-    command.args([PROGRAM, "sidecar", "--name=g1", "--listen=127.0.0.1:0", "--data=quorate"]).args(flags);
+    let words = [prefix, &[binary()]].concat();
+    let mut command = child_command(words[0]);
+    command.args(&words[1..]).args(["sidecar", "--name=g1", "--listen=127.0.0.1:0", "--data=quorate"]).args(flags);
     command.arg(format!("--service=unix://{}/socket", directory.display())).args(["--", "sh", "-c", script]);
     command.envs([("QUORATE_TOKEN", "hush-1"), ("QUORATE_DATABASE__URL", "hush-2"), ("NOTES_TOKEN", "its own")]);
-    Process(command.current_dir(directory).stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    Process::spawn(command.current_dir(directory).stderr(Stdio::null()))
 }
 
 /// Waits for the file, and removes it.
@@ -39,14 +33,8 @@ fn take(directory: &Path, name: &str) -> String {
 }
 
 fn until_ended(process: &str) {
-    until("the worker ends", || {
-        !fs::read_to_string(format!("/proc/{process}/stat")).is_ok_and(|of| !of.contains(") Z"))
-    });
-}
-
-fn exit_code(sidecar: &mut Process) -> Option<i32> {
-    until("the sidecar exits", || sidecar.0.try_wait().unwrap().is_some());
-    sidecar.0.wait().unwrap().code()
+    let process = Pid::from_raw(process.parse().unwrap()).unwrap();
+    until("the worker ends", || !is_running(process));
 }
 
 #[test]
@@ -62,7 +50,7 @@ fn workers_end_with_a_crashed_service_and_after_a_killed_sidecar() {
     until_ended(&worker);
     let worker = take(directory, "worker");
     kill_process(Pid::from_raw(take(directory, "service").parse().unwrap()).unwrap(), Signal::KILL).unwrap();
-    assert_eq!(exit_code(&mut next), Some(1));
+    assert_eq!(next.wait(), Some(1));
     until_ended(&worker);
 }
 
@@ -72,9 +60,9 @@ fn a_sidecar_survives_sighup_and_ends_all_workers_at_sigterm() {
     let mut sidecar = sidecar(directory.path(), &[], &[], WITH_WORKER);
     let worker = take(directory.path(), "worker");
     for signal in [Signal::HUP, Signal::TERM] {
-        kill_process(Pid::from_child(&sidecar.0), signal).unwrap();
+        sidecar.signal(signal);
     }
-    assert_eq!(exit_code(&mut sidecar), Some(0));
+    assert_eq!(sidecar.wait(), Some(0));
     until_ended(&worker);
 }
 
@@ -92,27 +80,20 @@ fn neither_the_service_nor_a_command_inherits_quorates_tokens() {
 #[test]
 fn as_process_1_it_reaps_orphans_and_passes_sigterm_on() {
     let unshare = ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child"];
-    if !Command::new(unshare[0]).args(&unshare[1..]).arg("true").status().is_ok_and(|status| status.success()) {
-        return eprintln!("not tested: this user cannot create namespaces");
-    }
+    needs::command("unshare, and user and PID namespaces", &[&unshare[..], &["true"]].concat());
     let directory = tempfile::tempdir().unwrap();
     // A zombie still takes signals.
     let script = "orphan=$(sleep 0.1 & echo $!); while kill -0 $orphan; do sleep 0.1; done; kill 1; exec sleep 100";
-    assert_eq!(exit_code(&mut sidecar(directory.path(), &unshare, &[], script)), Some(0));
+    assert_eq!(sidecar(directory.path(), &unshare, &[], script).wait(), Some(0));
 }
 
 #[test]
 fn liveness_fails_while_the_service_hangs_and_not_while_it_is_absent() {
     let directory = tempfile::tempdir().unwrap();
-    // No other test binds this address, so the port stays free.
-    let address = TcpListener::bind("127.0.0.71:0").unwrap().local_addr().unwrap();
+    let address = ports::address();
     let silent = UnixListener::bind(directory.path().join("socket")).unwrap();
     let _sidecar = sidecar(directory.path(), &[], &[&format!("--probes={address}")], "exec sleep 100");
-    let get = || {
-        let mut socket = TcpStream::connect(address)?;
-        socket.write_all(b"GET /livez HTTP/1.0\r\n\r\n")?;
-        io::read_to_string(socket)
-    };
+    let get = || http::get(address, "/livez");
     until("it fails", || get().is_ok_and(|response| response.starts_with("HTTP/1.0 503")));
     drop(silent);
     until("it passes", || get().is_ok_and(|response| response.starts_with("HTTP/1.0 200")));
@@ -121,7 +102,7 @@ fn liveness_fails_while_the_service_hangs_and_not_while_it_is_absent() {
 #[test]
 fn a_path_that_the_export_rejects_leaves_no_repository() {
     let export = "--export=sh -c 'test \"$QUORATE_PATH\" != odd || exit 64'";
-    let cluster = empty_cluster(&[export, "--import=true", "--remove=true"]);
+    let cluster = Cluster::empty(&PATIENT_TIMEOUTS, &[export, "--import=true", "--remove=true"]);
     std::thread::scope(|scope| {
         for client in [0, 1, 2].map(|router| Client::of(&cluster, router)) {
             scope.spawn(move || {
@@ -134,7 +115,7 @@ fn a_path_that_the_export_rejects_leaves_no_repository() {
         }
     });
     until("it is discarded", || {
-        let (code, listed, _) = ask(&cluster, &["repo", "list"]);
+        let (code, listed, _) = ask_patiently(&cluster, &["repo", "list"]);
         code == 0 && !listed.contains("odd")
     });
 }

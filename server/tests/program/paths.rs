@@ -1,9 +1,9 @@
 //! Paths such as `../x`, of which snapshot commands could make file names and flags.
 
-use crate::{
-    patient::{ask, empty_cluster},
-    process::{Cluster, PROGRAM, until},
-    sidecars::Client,
+use crate::sidecars::Client;
+use quorate_test_rig::{
+    Cluster,
+    allowances::{self, PATIENT_TIMEOUTS, ask_patiently},
 };
 use std::fs;
 use tonic::Code;
@@ -13,14 +13,14 @@ const WITH_COMMANDS: [&str; 4] = ["--supervisors=1", "--export=true", "--import=
 /// Backs a repository up, and restores it as `../copy`.
 fn copy(cluster: &Cluster, path: &str) -> (i32, String, String) {
     let directory = cluster.folder().join("backup").display().to_string();
-    let (code, _, errors) = ask(cluster, &["repo", "backup", path, "--to", &directory]);
+    let (code, _, errors) = ask_patiently(cluster, &["repo", "backup", path, "--to", &directory]);
     assert_eq!(code, 0, "{errors}");
-    ask(cluster, &["repo", "restore", path, "--from", &directory, "--as=../copy", "--yes", "--reason=test"])
+    ask_patiently(cluster, &["repo", "restore", path, "--from", &directory, "--as=../copy", "--yes", "--reason=test"])
 }
 
 #[test]
 fn an_unsafe_path_reaches_commands_only_if_it_exists() {
-    let cluster = empty_cluster(&WITH_COMMANDS);
+    let cluster = Cluster::empty(&PATIENT_TIMEOUTS, &WITH_COMMANDS);
     let client = Client::of(&cluster, 0);
     client.put("key", &[("quorate-path", "@a/-b/..c.git")]).unwrap();
     for path in ["../x", "/x", "-rf", "a/../b", "a//b", "a/", ".", "%2E%2E/x"] {
@@ -28,9 +28,11 @@ fn an_unsafe_path_reaches_commands_only_if_it_exists() {
         assert_eq!(refused.code(), Code::InvalidArgument, "{path}: {refused}");
     }
 
-    let (code, _, errors) = ask(&cluster, &["repo", "add", "/x", "--yes", "--reason=test"]);
+    let (code, _, errors) = ask_patiently(&cluster, &["repo", "add", "/x", "--yes", "--reason=test"]);
     assert!(code == 2 && errors.contains("--replica"), "{errors}");
-    until("it is added", || ask(&cluster, &["repo", "add", "/x", "--replica=g1", "--yes", "--reason=test"]).0 == 0);
+    allowances::retry_command(|| {
+        ask_patiently(&cluster, &["repo", "add", "/x", "--replica=g1", "--yes", "--reason=test"])
+    });
     client.put("key", &[("quorate-path", "/x")]).unwrap();
     let (code, _, errors) = copy(&cluster, "/x");
     assert!(code == 2 && errors.contains("not allowed for a new repository"), "{errors}");
@@ -38,22 +40,21 @@ fn an_unsafe_path_reaches_commands_only_if_it_exists() {
 
 #[test]
 fn a_router_may_be_allowed_to_create_unsafe_paths() {
-    let service = ["--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"];
-    let mut cluster = Cluster::start_with(&[&WITH_COMMANDS[..], &service].concat());
+    let cluster = Cluster::empty(&[], &WITH_COMMANDS);
     cluster.stop_supervisor(1);
     let file = cluster.folder().join("s1.toml");
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("create = true", "create = true\ncreate_unsafe_paths = true")).unwrap();
     cluster.start_supervisor(1);
     let client = Client::of(&cluster, 0);
-    until("it is created", || client.put("key", &[("quorate-path", "../x")]).is_ok());
+    allowances::retry_calls("it is created", || client.put("key", &[("quorate-path", "../x")]).is_ok());
 }
 
 #[test]
 fn a_service_with_snapshot_methods_gets_any_path() {
-    let cluster = empty_cluster(&["--supervisors=1"]);
+    let cluster = Cluster::empty(&PATIENT_TIMEOUTS, &["--supervisors=1"]);
     Client::of(&cluster, 0).put("key", &[("quorate-path", "../x")]).unwrap();
-    until("it is added", || ask(&cluster, &["repo", "add", "/x", "--yes", "--reason=test"]).0 == 0);
+    allowances::retry_command(|| ask_patiently(&cluster, &["repo", "add", "/x", "--yes", "--reason=test"]));
     let (code, _, errors) = copy(&cluster, "../x");
     assert_eq!(code, 0, "{errors}");
 }

@@ -1,14 +1,11 @@
 //! Nodes join and leave a cluster of real processes, and replicas move.
 
-use crate::{
-    process::{Cluster, PROGRAM, until},
-    sidecars::{self, Client, PATH, Process, data, dev},
-};
+use crate::sidecars::{self, Client, PATH, data, dev};
+use quorate_test_rig::{Cluster, Site, allowances, ports, until};
 use rustix::process::Signal;
 use std::{
     fs,
-    net::TcpListener,
-    process::{Command, Stdio},
+    process::Command,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     thread,
 };
@@ -21,26 +18,26 @@ fn change(cluster: &Cluster, expected: i32, arguments: &[&str]) -> String {
 }
 
 /// Starts the node g4, and returns its address. The disk may be full of other things, and each repository gets three replicas.
-fn fourth(cluster: &Cluster, arguments: &[&str]) -> (Process, String) {
+fn fourth(cluster: &Cluster, line: &str) -> String {
     change(cluster, 0, &["settings", "watermark=100", "rebuild_delay=1s"]);
     change(cluster, 0, &["replication-factor", "--all", "--copies=3"]);
-    let (listen, folder) =
-        (TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap(), cluster.folder().join("g4"));
+    let listen = cluster.site.address("g4");
+    let folder = cluster.folder().join("g4");
     fs::create_dir(&folder).unwrap();
-    let mut command = Command::new(PROGRAM);
-    command.args(["with-parent", "--", PROGRAM]).env("QUORATE_SERVER", cluster.servers()).current_dir(folder);
-    command.args(arguments.iter().map(|word| word.replace("LISTEN", &listen.to_string())));
-    (Process(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()), format!("tcp://{listen}"))
+    let mut command = cluster.site.command(&line.replace("LISTEN", &listen.to_string()));
+    cluster.site.spawn("g4", command.env("QUORATE_SERVER", cluster.servers()).current_dir(folder));
+    format!("tcp://{listen}")
 }
 
-fn fourth_sidecar(cluster: &Cluster) -> (Process, String) {
-    let service = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let sidecar =
-        ["sidecar", "--join", "--name=g4", "--listen=LISTEN", "--data=quorate", &format!("--service=tcp://{service}")];
-    let service = ["--", PROGRAM, "storage", "--plain", "--name=g4", "--data=.", &format!("--listen={service}")];
-    let node = fourth(cluster, &[&sidecar[..], &service].concat());
+fn fourth_sidecar(cluster: &Cluster) -> String {
+    let service = ports::address();
+    let line = format!(
+        "quorate sidecar --join --name=g4 --listen=LISTEN --data=quorate --service=tcp://{service} \
+         -- quorate storage --plain --name=g4 --data=. --listen={service}"
+    );
+    let address = fourth(cluster, &line);
     says(cluster, "status", "4 of 4 healthy");
-    node
+    address
 }
 
 fn says(cluster: &Cluster, command: &str, text: &str) {
@@ -51,7 +48,7 @@ fn says(cluster: &Cluster, command: &str, text: &str) {
 fn a_sidecar_joins_and_another_is_retired_without_a_failed_call() {
     let (cluster, written, has_ended) = (sidecars::cluster(&[]), AtomicUsize::new(0), AtomicBool::new(false));
     assert!(change(&cluster, 4, &["decommission", "g1"]).contains("too few nodes"));
-    let _node = fourth_sidecar(&cluster);
+    fourth_sidecar(&cluster);
     thread::scope(|scope| {
         scope.spawn(|| {
             let client = Client::of(&cluster, 1);
@@ -75,7 +72,7 @@ fn a_sidecar_joins_and_another_is_retired_without_a_failed_call() {
 #[test]
 fn a_dead_sidecar_is_decommissioned() {
     let cluster = sidecars::cluster(&[]);
-    let _node = fourth_sidecar(&cluster);
+    fourth_sidecar(&cluster);
     change(&cluster, 0, &["settings", "rebuild=false"]);
     dev(&cluster, "kill", "g1");
     Client::of(&cluster, 0).put("after", &[]).unwrap();
@@ -90,7 +87,7 @@ fn a_dead_sidecar_is_decommissioned() {
 fn the_page_gets_the_calls_and_the_progress_of_a_rebuild() {
     let cluster = sidecars::cluster(&[]);
     let shows = |text| until(text, || crate::backups::get(&cluster, "/api/v1/activity").contains(text));
-    let _node = fourth_sidecar(&cluster);
+    fourth_sidecar(&cluster);
     // Leaves no place for the replica.
     change(&cluster, 0, &["drain", "g4"]);
     dev(&cluster, "kill", "g1");
@@ -103,39 +100,36 @@ fn the_page_gets_the_calls_and_the_progress_of_a_rebuild() {
 #[test]
 fn a_second_name_for_a_sidecar_gets_no_replicas() {
     let cluster = sidecars::cluster(&[]);
-    let (_node, address) = fourth_sidecar(&cluster);
+    let address = fourth_sidecar(&cluster);
     change(&cluster, 0, &["add-node", "g0", &address.replace("127.0.0.1", "localhost")]);
     says(&cluster, "status", "4 of 5 healthy");
     says(&cluster, "status", "its name is g4");
     change(&cluster, 4, &["repo", "move", PATH, "--from=g1", "--to=g0"]);
-    until("g4 can take the replica", || cluster.ask(&["decommission", "g1", "--wait-timeout=1m", "--yes"]).0 == 0);
+    allowances::retry_command(|| cluster.ask(&["decommission", "g1", "--wait-timeout=1m", "--yes"]));
     assert_eq!(data(&cluster, "g4"), data(&cluster, "g2"));
 }
 
 /// Starts a sidecar on a copy of the disk of g4, and waits until its log has this text.
 fn join_with_a_copy(cluster: &Cluster, name: &str, expected: &str) {
-    let copy = tempfile::tempdir().unwrap();
+    let copy = Site::new();
     let mut cp = Command::new("cp");
-    cp.arg("-R").arg(cluster.folder().join("g4/quorate")).arg(copy.path());
+    cp.arg("-R").arg(cluster.folder().join("g4/quorate")).arg(copy.path(""));
     until("the disk is copied", || cp.status().unwrap().success());
-    let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let log = copy.path().join("log");
-    let mut command = Command::new(PROGRAM);
-    command.args(["with-parent", "--", PROGRAM, "sidecar", "--join", "--name", name, "--data=quorate"]);
-    command.args([format!("--listen={listen}"), format!("--service=unix://{}/none", copy.path().display())]);
-    command.env("QUORATE_SERVER", cluster.servers()).current_dir(copy.path());
-    let _process = Process(command.stdin(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
-    until(expected, || fs::read_to_string(&log).unwrap().contains(expected));
+    let listen = copy.address(name);
+    let mut command = copy.command(&format!("quorate sidecar --join --name={name} --data=quorate --listen={listen}"));
+    command.arg(format!("--service=unix://{}", copy.path("none").display()));
+    copy.spawn(name, command.env("QUORATE_SERVER", cluster.servers()));
+    until(expected, || copy.log(name).contains(expected));
 }
 
 #[test]
 fn neither_a_clone_nor_the_disk_of_a_removed_node_joins_by_itself() {
     let cluster = sidecars::cluster(&[]);
-    let (node, _) = fourth_sidecar(&cluster);
+    fourth_sidecar(&cluster);
     change(&cluster, 0, &["repo", "move", PATH, "--from=g1", "--to=g4"]);
     join_with_a_copy(&cluster, "g4", "g4 still runs at another address");
-    drop(node);
-    until("g1 can take its replica back", || cluster.ask(&["decommission", "g4", "--wait-timeout=1m", "--yes"]).0 == 0);
+    cluster.site.kill("g4");
+    allowances::retry_command(|| cluster.ask(&["decommission", "g4", "--wait-timeout=1m", "--yes"]));
     change(&cluster, 0, &["remove-node", "g4"]);
     join_with_a_copy(&cluster, "g4", "g4 was removed, and still has its disk");
     join_with_a_copy(&cluster, "g5", "/g4: correct its address");
@@ -145,7 +139,7 @@ fn neither_a_clone_nor_the_disk_of_a_removed_node_joins_by_itself() {
 #[test]
 fn the_replicas_of_a_dead_library_node_are_rebuilt_and_can_move_back() {
     let cluster = Cluster::start_with(&["--library"]);
-    let (_node, address) = fourth(&cluster, &["storage", "--name=g4", "--listen=LISTEN", "--data=."]);
+    let address = fourth(&cluster, "quorate storage --name=g4 --listen=LISTEN --data=.");
     change(&cluster, 0, &["add-node", "g4", &address]);
     says(&cluster, "status", "4 of 4 healthy");
     assert!(cluster.kill_node("g3"));
@@ -154,14 +148,13 @@ fn the_replicas_of_a_dead_library_node_are_rebuilt_and_can_move_back() {
         said.contains("\ng4 ") && said.lines().filter(|row| row.starts_with("g3 ")).all(holds)
     };
     until("the first repository is rebuilt", || each_row_of_g3(|row| row.contains("unassigned")));
-    // The other thousand need not follow. On a busy machine they delay the last step of this move.
-    change(&cluster, 0, &["settings", "rebuild=false"]);
     until("it has left g3", || each_row_of_g3(|_| false));
+    change(&cluster, 0, &["settings", "rebuild=false"]);
     dev(&cluster, "restart", "g3");
     says(&cluster, "status", "4 of 4 healthy");
     change(&cluster, 0, &["repo", "move", "group/busy.git", "--from=g1", "--to=g3", "--wait-timeout=2m"]);
     for node in ["g3", "g4"] {
-        until("it becomes primary", || cluster.ask(&["switchover", "group/busy.git", "--to", node, "--yes"]).0 == 0);
+        allowances::retry_command(|| cluster.ask(&["switchover", "group/busy.git", "--to", node, "--yes"]));
         let writes = || {
             let (code, said, errors) = cluster.run(&["dev", "writes"]);
             assert!(code == 0 && said.contains(" 0 lost"), "{node}: {said}{errors}");
@@ -201,7 +194,7 @@ fn a_repository_that_was_removed_without_its_data_can_be_added_again_and_erased(
 fn a_plan_does_not_wait_for_the_sizes_of_a_frozen_service() {
     let cluster = sidecars::cluster(&[]);
     cluster.signal_service("g3", Signal::STOP);
-    let (code, said, errors) = cluster.ask(&["rebalance", "--dry-run", "--timeout=60"]);
+    let (code, said, errors) = cluster.ask(&["rebalance", "--dry-run", &allowances::cli_timeout(60)]);
     cluster.signal_service("g3", Signal::CONT);
     assert_eq!(code, 0, "{said}{errors}");
 }

@@ -1,10 +1,6 @@
 //! Nodes and their data move to a new database.
 
-use crate::{
-    process::{run, until},
-    server::Server,
-    site::Site,
-};
+use crate::tenants::TenantSite;
 use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message as _;
 use quorate::{
@@ -12,13 +8,15 @@ use quorate::{
     rules::{ids::RepositoryId, settings::Profile},
     store::{NewRepository, Outcome},
 };
+use quorate_test_postgres::server::Server;
+use quorate_test_rig::{allowances, run, until};
 use std::{fs, thread, time::Instant};
 
 const NODES: [&str; 3] = ["g1", "g2", "g3"];
 
 /// Three sidecars under s1. The file of s2 has another database.
-fn site(url: Option<&str>) -> Site {
-    let site = Site::new();
+fn site(url: Option<&str>) -> TenantSite {
+    let site = TenantSite::default();
     NODES.iter().for_each(|node| site.sidecar(node));
     site.configure("s1", url, &NODES);
     site.configure("s2", None, &NODES);
@@ -27,7 +25,7 @@ fn site(url: Option<&str>) -> Site {
     site
 }
 
-fn add_fourth_node(site: &Site) {
+fn add_fourth_node(site: &TenantSite) {
     site.sidecar("g4");
     site.change("s1", "settings watermark=100");
     site.change("s1", &format!("add-node g4 tcp://{}", site.address("g4")));
@@ -35,7 +33,7 @@ fn add_fourth_node(site: &Site) {
 }
 
 /// The router of s2 would create an unknown repository, perhaps on the wrong data.
-fn assert_not_created(site: &Site, tenants: &[String]) {
+fn assert_not_created(site: &TenantSite, tenants: &[String]) {
     assert_eq!(site.try_write("s2", tenants, "too early").len(), tenants.len());
     assert_eq!(site.ask("s2", "primary tenant-0").0, 2);
 }
@@ -179,7 +177,9 @@ fn a_lagging_replica_is_not_recovered_while_the_others_are_down() {
 fn what_a_recovery_leaves_is_reported_until_an_operator_has_decided() {
     let site = site(None);
     let tenants = site.add_tenants("s1", 2);
-    ["s1", "g1", "g2"].iter().for_each(|name| site.stop(name));
+    for name in ["s1", "g1", "g2"] {
+        site.stop(name);
+    }
     for node in ["g1", "g2"] {
         fs::remove_dir_all(site.path(node)).unwrap();
         site.sidecar(node);
@@ -232,7 +232,7 @@ fn file_of(tenant: &str) -> String {
 /// The steps of docs/guides/library-to-sidecars.md. One replica lags, which must do no harm.
 #[test]
 fn a_service_moves_from_the_library_to_sidecars() {
-    let site = Site::new();
+    let site = TenantSite::default();
     NODES.iter().for_each(|node| site.library_node(node));
     site.configure("s1", None, &NODES);
     site.supervisor("s1");
@@ -241,7 +241,9 @@ fn a_service_moves_from_the_library_to_sidecars() {
     site.kill("g1");
     site.write("s1", &tenants[..2], "without g1");
 
-    ["g2", "g3"].iter().for_each(|node| site.stop(node));
+    for node in ["g2", "g3"] {
+        site.stop(node);
+    }
     site.until_says("s1", "status", "0 of 3 healthy");
     let (_, list) = site.ask("s1", "repo list -o jsonl");
     fs::write(site.path("list.jsonl"), &list).unwrap();
@@ -262,7 +264,7 @@ fn a_service_moves_from_the_library_to_sidecars() {
     site.supervisor("s2");
     site.until_says("s2", "status", "3 of 3 healthy");
     site.change("s2", &format!("repo import {}", site.path("list.jsonl").display()));
-    until("all nodes have the same data", || {
+    allowances::repeat_until_undisturbed("all nodes have the same data", || {
         // Its exit code depends on timing: a primary goes on without a replica whose digest is late.
         site.ask("s2", "verify");
         tenants.iter().all(|tenant| {

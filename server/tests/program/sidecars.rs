@@ -1,19 +1,18 @@
 //! Sidecars between real routers and supervisors. The blob service appends each write to a file, so a duplicate shows.
 
-use crate::{
-    copies::up_to_date,
-    process::{Cluster, PROGRAM, Program, ask, run, until},
-    server::Server,
-};
+use crate::copies::up_to_date;
 use quorate_blobs::proto::{Blob, GetRequest, blobs_client::BlobsClient};
+use quorate_test_postgres::server::Server;
+use quorate_test_rig::{
+    Cluster, Program,
+    allowances::{self, PATIENT_TIMEOUTS},
+    http, run, until,
+};
 use rustix::process::Signal;
 use std::{
     fs,
-    io::{self, Write as _},
-    net::{TcpListener, TcpStream},
     os::unix::fs::MetadataExt as _,
     path::PathBuf,
-    process::{Child, Command, Stdio},
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     thread,
     time::Duration,
@@ -37,7 +36,7 @@ impl Client {
     }
 
     pub(crate) fn of(cluster: &Cluster, router: u16) -> Client {
-        Client::at(cluster.port + 10 + router)
+        Client::at(cluster.router(router).port())
     }
 
     fn request<T>(message: T, metadata: &[(&'static str, &str)]) -> Request<T> {
@@ -62,8 +61,15 @@ impl Client {
 
 /// With the repository [`PATH`], whose first write is on all nodes.
 pub(crate) fn cluster(options: &[&str]) -> Cluster {
-    let cluster =
-        Cluster::start_with(&[options, &["--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"]].concat());
+    with_first_write(Cluster::empty(&[], options))
+}
+
+/// Like [`cluster`], for tests that are neither about timing nor about several supervisors.
+pub(crate) fn patient_cluster() -> Cluster {
+    with_first_write(Cluster::empty(&PATIENT_TIMEOUTS, &["--supervisors=1"]))
+}
+
+fn with_first_write(cluster: Cluster) -> Cluster {
     Client::of(&cluster, 0).put("first", &[]).unwrap();
     assert_on_all_nodes_once(&cluster, "first");
     cluster
@@ -89,14 +95,13 @@ pub(crate) fn primary(cluster: &Cluster) -> String {
 }
 
 pub(crate) fn replica(cluster: &Cluster) -> &'static str {
-    NODES.into_iter().find(|node| *node != primary(cluster)).unwrap()
+    let primary = primary(cluster);
+    NODES.into_iter().find(|node| *node != primary).unwrap()
 }
 
 /// Of a metric, over all sidecars.
 pub(crate) fn sum_of(cluster: &Cluster, metric: &str) -> f64 {
-    let mut socket = TcpStream::connect(("127.0.0.1", cluster.port)).unwrap();
-    socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
-    let text = io::read_to_string(socket).unwrap();
+    let text = http::get(("127.0.0.1", cluster.port), "/metrics").unwrap();
     let lines = text.lines().filter(|line| line.starts_with(&format!("quorate_sidecar_{metric}{{")));
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
 }
@@ -143,7 +148,7 @@ fn writes_are_applied_once_and_none_fails_while_primaries_are_killed() {
 fn a_clients_own_retry_is_applied_once_at_any_router_and_primary() {
     let (cluster, id) = (cluster(&[]), ("quorate-request-id", "order 17"));
     Client::of(&cluster, 0).put("once", &[id]).unwrap();
-    until("the primary moves", || cluster.ask(&["switchover", PATH, "--to", replica(&cluster), "--yes"]).0 == 0);
+    allowances::retry_command(|| cluster.ask(&["switchover", PATH, "--to", replica(&cluster), "--yes"]));
     let other = Client::of(&cluster, 1);
     other.put("once", &[id, ("quorate-request-age", "1500")]).unwrap();
     let forgotten = other.put("once", &[("quorate-request-id", "order 3"), ("quorate-request-age", "900000")]);
@@ -160,8 +165,8 @@ fn calls_go_on_while_the_database_is_down() {
     let mut database = Server::new();
     database.control("start");
     let cluster = cluster(&["--database", &database.url()]);
-    // A busy machine can make the primary drop a replica, which needs the database.
-    until("calls succeed during an outage", || {
+    // A primary that drops a replica needs the database.
+    allowances::repeat_until_undisturbed("calls succeed during an outage", || {
         let client = Client::of(&cluster, 0);
         client.get("first", &[]).unwrap();
         up_to_date(&cluster);
@@ -203,7 +208,9 @@ fn a_node_that_was_stopped_replays_what_it_has_missed() {
 fn data_that_was_deleted_is_found_named_and_repaired() {
     let cluster = cluster(&[]);
     for (node, cause) in [(replica(&cluster).to_owned(), "its data differed"), (primary(&cluster), "outvoted it")] {
-        until("all are equal", || cluster.ask(&["verify"]).1.starts_with("The replicas of 1 repository are equal"));
+        allowances::repeat_until_undisturbed("all are equal", || {
+            cluster.ask(&["verify"]).1.starts_with("The replicas of 1 repository are equal")
+        });
         fs::write(file(&cluster, &node).unwrap(), "").unwrap();
         let (code, said, errors) = cluster.ask(&["verify", PATH]);
         assert_eq!(code, 1, "{said}{errors}");
@@ -263,7 +270,7 @@ fn a_write_is_not_retried_in_the_next_repository_of_its_path() {
     let began = std::time::Instant::now();
     client.put("once", &[id]).unwrap();
     assert_on_all_nodes_once(&cluster, "once");
-    until("it is removed", || cluster.ask(&["repo", "remove", PATH, "--yes", "--reason", "test"]).0 == 0);
+    allowances::retry_command(|| cluster.ask(&["repo", "remove", PATH, "--yes", "--reason", "test"]));
     client.put("next", &[]).unwrap();
     let age = began.elapsed().as_millis().to_string();
     assert_eq!(client.put("once", &[id, ("quorate-request-age", &age)]).unwrap_err().code(), Code::Aborted);
@@ -283,7 +290,7 @@ fn a_retry_without_a_quorum_does_not_claim_that_nothing_was_applied() {
 #[test]
 fn accepting_the_primarys_data_ends_its_wait_for_other_replicas() {
     let cluster = cluster(&[]);
-    until("it takes a new epoch, although it has all writes", || {
+    allowances::repeat_until_undisturbed("it takes a new epoch, although it has all writes", || {
         let (code, said, _) =
             cluster.ask(&["accept-dataloss", PATH, "--keep", &primary(&cluster), "--yes", "--reason=t"]);
         code == 0 && !said.contains("has all writes")
@@ -322,7 +329,9 @@ fn a_primary_in_doubt_hands_over_although_all_others_are_draining() {
     }
     until("both are draining", || cluster.ask(&["nodes"]).1.matches("draining").count() >= 2);
     put_primary_in_doubt(&cluster);
-    until("a write succeeds", || Client::of(&cluster, 0).put("next", &[("quorate-request-id", "next")]).is_ok());
+    allowances::retry_calls("a write succeeds", || {
+        Client::of(&cluster, 0).put("next", &[("quorate-request-id", "next")]).is_ok()
+    });
     assert_on_all_nodes_once(&cluster, "first");
 }
 
@@ -358,47 +367,32 @@ fn a_sidecar_does_not_start_beside_a_service_that_has_outlived_the_last_one() {
     assert!(code == 1 && errors.contains("an earlier service still runs"), "{errors}");
 }
 
-pub(crate) struct Process(pub(crate) Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
-    }
-}
-
 #[test]
 fn a_wrong_setup_is_named() {
-    let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (code, _, errors) =
         run(&["sidecar", "--name=g1", "--listen=0.0.0.0:1", "--data=/nowhere", "--service=unix:/s"]);
     assert!(code == 2 && errors.contains("--node-token-file"), "{errors}");
 
-    let (supervisor, listen, service) = (Program::start("", &[]), port(), port());
-    let folder = supervisor.folder();
-    let config = fs::read_to_string(supervisor.file()).unwrap();
-    fs::write(supervisor.file(), config.replace("127.0.0.1:1\"", &format!("{listen}\""))).unwrap();
-    supervisor.hang_up();
-    let start = |arguments: &[&str]| {
-        let mut command = Command::new(PROGRAM);
-        command.args(["with-parent", "--", PROGRAM]).args(arguments).arg("--data").arg(folder.path());
-        Process(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    let supervisor = Program::start("", &[]);
+    let site = supervisor.site();
+    let [listen, service] = ["g1", "service"].map(|name| site.address(name));
+    let sidecar = |name: &str| {
+        let line = format!("quorate sidecar --name={name} --listen={listen} --service=tcp://{service} --data=.");
+        site.spawn(name, &mut site.command(&line));
     };
-    let sidecar = |name| {
-        start(&["sidecar", "--name", name, &format!("--listen={listen}"), &format!("--service=tcp://{service}")])
-    };
-    let shows = |text: &str| until(text, || ask(&supervisor, &["status"]).1.contains(text));
+    let shows = |text: &str| until(text, || supervisor.ask(&["status"]).1.contains(text));
 
-    let first = sidecar("g1");
+    sidecar("g1");
     shows(&format!("g1 does not serve: its service is not there: tcp://{service}"));
     let runtime = Runtime::new().unwrap();
     runtime.spawn(tonic::transport::Server::builder().add_routes(tonic::service::Routes::default()).serve(service));
     shows("the service has no method quorate.snapshot.v1.Snapshots/Import");
-    drop((runtime, first));
-    let _service = start(&["storage", "--plain", "--name=g1", &format!("--listen={service}")]);
-    let misnamed = sidecar("g7");
+    drop(runtime);
+    site.kill("g1");
+    site.spawn("service", &mut site.command(&format!("quorate storage --plain --name=g1 --listen={service} --data=.")));
+    sidecar("g7");
     shows("its name is g7, and supervisors expect g1");
-    drop(misnamed);
-    let _sidecar = sidecar("g1");
+    site.kill("g7");
+    sidecar("g1");
     shows("nodes 1 of 1 healthy");
 }

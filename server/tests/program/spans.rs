@@ -1,9 +1,6 @@
 //! The spans that routers and sidecars send to a collector.
 
-use crate::{
-    process::{Cluster, PROGRAM, until},
-    sidecars::{Client, PATH},
-};
+use crate::sidecars::{Client, PATH};
 use actix_web::{App, HttpServer, web};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{
@@ -14,6 +11,7 @@ use opentelemetry_proto::tonic::{
     trace::v1::Span,
 };
 use prost::Message as _;
+use quorate_test_rig::{Cluster, until};
 use std::{
     net::TcpListener,
     sync::{Arc, Mutex},
@@ -69,10 +67,7 @@ fn cluster(protocol: &str, collector: &TcpListener) -> Cluster {
         ("OTEL_BSP_SCHEDULE_DELAY", "50"),
         ("NO_PROXY", "127.0.0.1"),
     ];
-    Cluster::start_in(
-        &variables,
-        &["--supervisors", "1", "--sidecar", "--", PROGRAM, "storage", "--plain", "--name", "any"],
-    )
+    Cluster::empty(&variables, &["--supervisors=1"])
 }
 
 fn assert_a_write_is_traced_to_every_replica(cluster: &Cluster, collector: &Collector) {

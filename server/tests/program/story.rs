@@ -1,12 +1,9 @@
 //! `quorate dev --story`, as its users run it.
 
-use crate::process::{PROGRAM, run, until};
+use quorate_test_postgres::server::Server;
+use quorate_test_rig::{Site, allowances, is_running, run, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::{
-    io::{BufRead as _, BufReader},
-    process::{Command, Stdio},
-};
 
 /// Runs the story and checks its summary.
 fn check_run(arguments: &[&str], database: &str, supervisors: u64) {
@@ -26,10 +23,10 @@ fn check_run(arguments: &[&str], database: &str, supervisors: u64) {
     let kinds: Vec<&str> = failovers.iter().filter_map(|one| one["kind"].as_str()).collect();
     assert_eq!(kinds, ["kill", "freeze"], "{printed}");
     let mut last = None;
-    // On a busy machine the primary may also move in between, under an epoch of its own.
+    // A failover in between has an epoch of its own.
     let number =
         |one: &serde_json::Value| one["epoch"].as_str().unwrap().rsplit_once('.').unwrap().1.parse::<u64>().unwrap();
-    if number(&failovers[1]) == number(&failovers[0]) + 1 {
+    if !allowances::SPURIOUS_FAILOVERS || number(&failovers[1]) == number(&failovers[0]) + 1 {
         assert_eq!(failovers[0]["to"], failovers[1]["from"], "{printed}");
     }
     for one in failovers {
@@ -55,7 +52,7 @@ fn five_supervisors_lose_nothing() {
 
 #[test]
 fn three_supervisors_on_postgresql_lose_nothing() {
-    let mut database = crate::server::Server::new();
+    let mut database = Server::new();
     database.control("start");
     check_run(&["--database", &database.url()], "postgres", 3);
 }
@@ -75,27 +72,21 @@ fn invalid_arguments_are_refused_by_name() {
 }
 
 /// The children of a process, as listed by the kernel.
-fn children(of: u32) -> Vec<i32> {
+fn children(parent: Pid) -> Vec<Pid> {
+    let of = parent.as_raw_nonzero();
     let list = std::fs::read_to_string(format!("/proc/{of}/task/{of}/children")).unwrap_or_default();
-    list.split_whitespace().map(|id| id.parse().unwrap()).collect()
+    list.split_whitespace().map(|id| Pid::from_raw(id.parse().unwrap()).unwrap()).collect()
 }
 
 #[test]
 fn children_die_with_their_parent_even_if_they_are_frozen() {
-    let mut parent = Command::new(PROGRAM).args(["dev", "--story"]).stdout(Stdio::piped()).spawn().unwrap();
+    let site = Site::new();
+    site.spawn("dev", &mut site.command("quorate dev --story"));
     // All six have tied themselves to their parent when the client writes.
-    let mut lines = BufReader::new(parent.stdout.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("all replicas are in sync")));
-    let started = children(parent.id());
+    site.until_ready("dev", || site.log("dev").contains("all replicas are in sync"));
+    let started = children(site.id("dev"));
     assert!(started.len() >= 5, "the first node may have been killed: {started:?}");
-    kill_process(Pid::from_raw(started[2]).unwrap(), Signal::STOP).unwrap();
-    parent.kill().unwrap();
-    parent.wait().unwrap();
+    kill_process(started[2], Signal::STOP).unwrap();
+    site.kill("dev");
     until("all children are gone", || !started.iter().any(|id| is_running(*id)));
-}
-
-/// Whether a process runs. Zombies do not count.
-fn is_running(id: i32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }

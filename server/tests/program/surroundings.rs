@@ -1,6 +1,6 @@
 //! What stands around the program: readers of its output, proxies, and clients with certificates.
 
-use crate::process::{Program, ask, run, until, with};
+use quorate_test_rig::{Program, run, until, with};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
 };
@@ -27,7 +27,7 @@ fn a_log_that_nobody_reads_stops_nothing() {
     });
     for _ in 0..20 {
         program.hang_up();
-        assert!(ask(&program, &["status"]).1.contains("nodes"), "the event loop goes on");
+        assert!(program.ask(&["status"]).1.contains("nodes"), "the event loop goes on");
     }
     assert_eq!(program.stop(), Some(0));
 }
@@ -50,13 +50,13 @@ fn a_process_that_ends_leaves_the_socket_of_the_next_one() {
     page.write_all(b"GET /api/v1/events HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     page.read_exact(&mut [0; 12]).unwrap();
     let second = first.replaced();
-    assert!(ask(&second, &["status"]).1.contains("nodes"));
+    assert!(second.ask(&["status"]).1.contains("nodes"));
     assert_eq!(first.ended(), Some(0));
-    assert!(ask(&second, &["status"]).1.contains("nodes"), "its socket is still there");
+    assert!(second.ask(&["status"]).1.contains("nodes"), "its socket is still there");
     // The same if someone else has removed the file.
     fs::remove_file(second.socket()).unwrap();
     fs::write(second.socket(), "another file").unwrap();
-    let (socket, _folder) = (second.socket(), second.folder());
+    let socket = second.socket();
     assert_eq!(second.stop(), Some(0));
     assert!(socket.exists());
 }
@@ -64,7 +64,7 @@ fn a_process_that_ends_leaves_the_socket_of_the_next_one() {
 #[test]
 fn commands_whose_reader_has_gone_end_quietly_with_their_own_code() {
     let program = Program::start("", &[]);
-    let expected = ask(&program, &["nodes"]).0;
+    let expected = program.ask(&["nodes"]).0;
     for (arguments, code) in [(["nodes"].as_slice(), expected), (&["man"], 0), (&["completions", "bash"], 0)] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);

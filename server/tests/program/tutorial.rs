@@ -1,6 +1,6 @@
 //! Runs the commands of the tutorial, and compares their output with the page.
 
-use crate::process::{Cluster, PROGRAM, until, with};
+use quorate_test_rig::{Cluster, allowances, binary, until, with};
 use std::fs;
 
 /// The start of the cluster, and the binary that it builds.
@@ -34,9 +34,9 @@ fn comparable(output: &str) -> Vec<&str> {
     kept
 }
 
-/// On a busy machine the primary may have moved since the start, or a replica may lag.
+/// The primary may have moved since the start, or a replica may lag.
 fn restore_initial_state(cluster: &Cluster) {
-    until("g1 is primary, and all replicas are in sync", || {
+    allowances::repeat_until_undisturbed("g1 is primary, and all replicas are in sync", || {
         cluster.ask(&["switchover", "group/busy.git", "--to", "g1", "--yes"]);
         let (_, explained, _) = cluster.ask(&["explain", "group/busy.git"]);
         explained.starts_with("g1 is primary") && explained.contains("Copies: 3 of 3")
@@ -47,15 +47,16 @@ fn restore_initial_state(cluster: &Cluster) {
 fn every_command_of_the_tutorial_prints_what_the_page_shows() {
     let read = |file| fs::read_to_string(format!("{}/../{file}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     assert!(read("README.md").contains(START));
-    let cluster = Cluster::start();
+    let cluster = Cluster::launch(&[], &[]);
     let page = read("docs/guides/tutorial.md")
         .replace(":8470", &format!(":{}", cluster.port))
         .replace(":8480", &format!(":{}", cluster.port + 10))
         .replace("/tmp/quorate-dev-22892", cluster.folder().to_str().unwrap());
     let mut steps = steps(&page);
-    assert_eq!(steps.next(), Some((START, cluster.introduction.replace(PROGRAM, BINARY).trim_end())));
+    assert_eq!(steps.next(), Some((START, cluster.introduction.replace(binary(), BINARY).trim_end())));
 
-    let mut variables = vec![("XDG_RUNTIME_DIR", cluster.runtime.path().to_str().unwrap())];
+    let runtime = cluster.site.path("");
+    let mut variables = vec![("XDG_RUNTIME_DIR", runtime.to_str().unwrap())];
     for (command, shown) in steps {
         let words: Vec<&str> = command.split(' ').collect();
         let prints_it = || {

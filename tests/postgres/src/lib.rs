@@ -1,6 +1,6 @@
 //! One temporary PostgreSQL server per test binary, and one new database per test.
 //!
-//! The server is the child of a shell that waits on a pipe held by this process. When the process ends for any reason,
+//! The server belongs to a shell that waits on a pipe held by this process. When the process ends for any reason,
 //! the pipe closes, and the shell stops the server and removes its files. If `DATABASE_URL` is set, that server is used
 //! instead; its role must be able to create databases and roles. Without a server the tests fail; they are never
 //! skipped.
@@ -10,9 +10,8 @@ pub mod server;
 
 use quorate::store::postgres::{PostgresOptions, PostgresStore};
 use std::{
-    io::Write,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command},
     sync::{
         OnceLock,
         atomic::{AtomicU32, Ordering},
@@ -173,41 +172,13 @@ pub fn server_program(name: &str) -> Command {
 
 /// Starts a server on the loopback interface. Returns its administrator's URL and the shell that ends it.
 pub fn launch(fsync: bool) -> (String, Option<Child>) {
-    let bin = binaries();
-    let home = tempfile::Builder::new().prefix("quorate-pg-").tempdir().unwrap().keep();
-    chown_to_postgres(&home);
-    let data = home.join("data");
-    let made = as_postgres(&bin.join("initdb"))
-        .current_dir(&home)
-        .args(["-A", "trust", "-U", "postgres", "-N", "-E", "UTF8", "--locale=C.UTF-8", "-D"])
-        .arg(&data)
-        .output()
-        .unwrap();
-    assert!(made.status.success(), "initdb: {}", String::from_utf8_lossy(&made.stderr));
-    let rules = format!("host all {GUARDED} 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n");
-    std::fs::write(data.join("pg_hba.conf"), rules).unwrap();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let server = as_postgres(&bin.join("postgres"));
-    let words: Vec<_> = std::iter::once(server.get_program()).chain(server.get_args()).collect();
-    let words = words.iter().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" ");
-    let log = home.join("log");
-    let (home, data) = (home.display(), data.display());
-    let fsync = if fsync { "on" } else { "off" };
-    let script = format!(
-        "{words} -D {data} -p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories= \
-         -c max_connections=300 -c fsync={fsync} >{home}/log 2>&1 & server=$!; \
-         read -r _; kill -QUIT $server 2>/dev/null; wait $server; rm -rf {home}"
-    );
-    let mut shell = Command::new("sh").arg("-c").arg(script).stdin(Stdio::piped()).spawn().unwrap();
-    shell.stdin.as_mut().unwrap().flush().unwrap();
-    for attempt in 0.. {
-        // The server listens before it accepts connections.
-        let said = std::fs::read_to_string(&log).unwrap_or_default();
-        if said.contains("ready to accept connections") {
-            break;
-        }
-        assert!(attempt < 600, "the server did not start in time: {said}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    (format!("postgres://postgres@127.0.0.1:{port}/postgres"), Some(shell))
+    let mut server = server::Server::for_many_clients(fsync);
+    server.control("start");
+    (server.url(), server.into_shell())
+}
+
+/// The words of a command, quoted for a shell.
+fn shell_words(command: &Command) -> String {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    words.map(|word| format!("'{}'", word.to_str().unwrap().replace('\'', r"'\''"))).collect::<Vec<_>>().join(" ")
 }

@@ -1,6 +1,7 @@
 //! Runs PgBouncer in front of a test's database, on the loopback interface. It ends with the process that started it.
 
-use crate::{as_postgres, chown_to_postgres};
+use crate::{as_postgres, chown_to_postgres, shell_words};
+use quorate_test_rig::ports;
 use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -60,13 +61,11 @@ pub fn pooler(url: &str, servers: usize) -> Pooler {
 pub fn pooler_in(mode: &str, url: &str, more: &str) -> Pooler {
     let mut url = url::Url::parse(url).unwrap();
     let home = tempfile::Builder::new().prefix("quorate-pooler-").tempdir().unwrap().keep();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = ports::reserve();
     let server = url.clone();
     configure(&home, &server, port, mode, more);
     chown_to_postgres(&home);
-    let command = as_postgres(program());
-    let words: Vec<_> = std::iter::once(command.get_program()).chain(command.get_args()).collect();
-    let words = words.iter().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" ");
+    let words = shell_words(&as_postgres(program()));
     let script = format!(
         "cd {0} || exit; {words} -q pgbouncer.ini >/dev/null 2>&1 & pooler=$!; echo $pooler >{0}/pid; read -r _; \
          kill -KILL $pooler 2>/dev/null; wait $pooler; rm -rf {0}",

@@ -1,7 +1,7 @@
 //! The engine repairs a damaged image from another replica.
 
 use super::{Files, NODES};
-use crate::process::until;
+use quorate_test_rig::{allowances, until};
 use std::{fs, os::unix::fs::FileExt as _, path::PathBuf};
 
 const MARKER: &str = "a text that only one block has";
@@ -26,17 +26,17 @@ impl Files {
         self.site.until_in_sync("s1");
     }
 
-    fn with_marker() -> Option<Self> {
-        let files = Self::start(&[])?;
+    fn with_marker() -> Self {
+        let files = Self::start(&[]);
         files.put("marked", MARKER.as_bytes()).unwrap();
         files.site.until_in_sync("s1");
-        Some(files)
+        files
     }
 }
 
 #[test]
 fn verify_finds_a_flipped_bit_on_a_follower_and_on_the_primary_and_has_it_repaired() {
-    let Some(files) = Files::with_marker() else { return };
+    let files = Files::with_marker();
     let primary = files.primary();
     for node in [NODES.into_iter().find(|node| *node != primary).unwrap(), primary] {
         files.flip(node, MARKER);
@@ -50,7 +50,7 @@ fn verify_finds_a_flipped_bit_on_a_follower_and_on_the_primary_and_has_it_repair
 
 #[test]
 fn a_primary_whose_image_is_missing_imports_although_its_log_is_intact() {
-    let Some(mut files) = Files::with_marker() else { return };
+    let mut files = Files::with_marker();
     let primary = files.primary();
     files.site.kill("s1");
     files.kill(primary);
@@ -63,7 +63,7 @@ fn a_primary_whose_image_is_missing_imports_although_its_log_is_intact() {
 
 #[test]
 fn a_primary_that_has_lost_its_journal_imports() {
-    let Some(mut files) = Files::with_marker() else { return };
+    let mut files = Files::with_marker();
     let primary = files.primary();
     files.site.kill("s1");
     files.kill(primary);
@@ -78,11 +78,11 @@ fn a_primary_that_has_lost_its_journal_imports() {
 
 #[test]
 fn replicas_that_are_all_damaged_in_different_blocks_repair_each_other() {
-    let Some(files) = Files::start(&[]) else { return };
+    let files = Files::start(&[]);
     let marker = |node| format!("{MARKER} for {node}");
     NODES.into_iter().for_each(|node| files.put(node, marker(node).as_bytes()).unwrap());
     // Its checkpoint keeps the journal from repairing the blocks.
-    until("all replicas are verified", || files.site.ask("s1", "verify").0 == 0);
+    allowances::repeat_until_undisturbed("all replicas are verified", || files.site.ask("s1", "verify").0 == 0);
     NODES.into_iter().for_each(|node| files.flip(node, &marker(node)));
 
     until("all replicas are intact", || files.site.ask("s1", "verify").0 == 0);
@@ -93,8 +93,8 @@ fn replicas_that_are_all_damaged_in_different_blocks_repair_each_other() {
 
 #[test]
 fn verify_fails_and_does_not_hang_if_no_replica_has_an_intact_copy_of_a_block() {
-    let Some(files) = Files::with_marker() else { return };
-    until("all replicas are verified", || files.site.ask("s1", "verify").0 == 0);
+    let files = Files::with_marker();
+    allowances::repeat_until_undisturbed("all replicas are verified", || files.site.ask("s1", "verify").0 == 0);
     NODES.into_iter().for_each(|node| files.flip(node, MARKER));
     assert_ne!(files.site.ask("s1", "verify").0, 0);
 }

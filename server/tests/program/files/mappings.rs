@@ -4,7 +4,7 @@ use super::Files;
 
 #[test]
 fn acknowledged_writes_to_mappings_survive_whatever_happens_to_processes_and_names() {
-    let Some(mut files) = Files::start(&[]) else { return };
+    let mut files = Files::start(&[]);
     // The children come first, because a fork that ends writes all its mappings back.
     let keys = [
         "child:",
@@ -34,7 +34,7 @@ fn acknowledged_writes_to_mappings_survive_whatever_happens_to_processes_and_nam
 
 #[test]
 fn more_files_are_flushed_than_the_keeper_may_open() {
-    let Some(mut files) = Files::new(&["--fsync=wait"]) else { return };
+    let mut files = Files::new(&["--fsync=wait"]);
     files.binary.splice(..0, ["prlimit", "--nofile=256"].map(str::to_owned));
     files.start_all();
     files.write("first");

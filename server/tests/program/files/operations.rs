@@ -1,10 +1,7 @@
 //! What operators do with a cluster that replicates files.
 
 use super::{Files, NODES};
-use crate::{
-    process::{run, until},
-    site::Site,
-};
+use quorate_test_rig::{Site, allowances, run, until, within};
 use std::{
     fs::{self, File},
     os::unix::{
@@ -12,7 +9,7 @@ use std::{
         net::UnixListener,
     },
     process::Command,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 impl Files {
@@ -27,17 +24,17 @@ impl Files {
     }
 
     /// Each start of the program runs this script first, with the view as `$0`.
-    fn with_prelude(script: &str) -> Option<Self> {
-        let mut files = Self::new(&[])?;
+    fn with_prelude(script: &str) -> Self {
+        let mut files = Self::new(&[]);
         files.command.splice(..0, ["sh", "-c", &format!("{script}\nexec \"$@\""), "{dir}"].map(str::to_owned));
-        Some(files)
+        files
     }
 }
 
 #[test]
 fn timers_run_without_any_call_after_a_creation_a_failover_and_a_restart_of_all_nodes() {
     let timer = "while sleep 0.1; do echo >> $0/ticks && touch ticked; done &";
-    let Some(mut files) = Files::with_prelude(timer) else { return };
+    let mut files = Files::with_prelude(timer);
     let until_ticks = |files: &Files| {
         _ = fs::remove_file(files.site.path("ticked"));
         until("the timer fires", || files.site.path("ticked").exists());
@@ -63,7 +60,7 @@ fn timers_run_without_any_call_after_a_creation_a_failover_and_a_restart_of_all_
 
 #[test]
 fn a_program_that_does_not_start_is_reported_and_moves_to_a_node_where_it_does() {
-    let Some(mut files) = Files::with_prelude("test -e $BLOBS_NODE/works || exit 17") else { return };
+    let mut files = Files::with_prelude("test -e $BLOBS_NODE/works || exit 17");
     files.start_all();
     for command in ["status", "explain main"] {
         files.site.until_says("s1", command, "program does not run");
@@ -83,18 +80,19 @@ fn a_program_that_does_not_start_is_reported_and_moves_to_a_node_where_it_does()
 
 #[test]
 fn the_failure_of_a_removed_repository_is_no_longer_reported() {
-    let Some(mut files) = Files::with_prelude("exit 17") else { return };
+    let mut files = Files::with_prelude("exit 17");
     files.start_all();
     files.site.until_says("s1", "status", "The program of main has failed on");
     files.site.change("s1", "repo remove main");
-    let removed = Instant::now();
-    until("no report names it", || !files.site.ask("s1", "status").1.contains("The program of main"));
-    assert!(removed.elapsed() < Duration::from_secs(40), "it has only expired");
+    // A failure expires by itself after a minute.
+    within(Duration::from_secs(40), "no report names it", || {
+        !files.site.ask("s1", "status").1.contains("The program of main")
+    });
 }
 
 #[test]
 fn writes_outlast_a_drain_a_move_a_restore_and_a_recovery_until_their_removal() {
-    let Some(mut files) = Files::start(&[]) else { return };
+    let mut files = Files::start(&[]);
     files.site.until_says("s1", "status", "files mode in default");
     let drained = files.primary();
     files.site.change("s1", &format!("drain {drained} --wait"));
@@ -108,7 +106,7 @@ fn writes_outlast_a_drain_a_move_a_restore_and_a_recovery_until_their_removal() 
     files.site.change("s1", &format!("repo move main --from={} --to=g4", files.primary()));
     files.site.change("s1", "switchover main --to=g4");
     files.write("moved");
-    until("the replicas are equal", || files.site.ask("s1", "verify main").0 == 0);
+    allowances::repeat_until_undisturbed("the replicas are equal", || files.site.ask("s1", "verify main").0 == 0);
 
     let backup = files.site.path("backup");
     let (code, said) = files.site.ask("s1", &format!("repo backup main --to={}", backup.display()));
@@ -139,7 +137,7 @@ fn writes_outlast_a_drain_a_move_a_restore_and_a_recovery_until_their_removal() 
     assert_eq!(files.read("undone"), None);
 
     files.site.change("s1", "repo remove main --data");
-    until("no program runs", || files.sidecars.keys().all(|node| files.programs(node).is_empty()));
+    until("no program runs", || ["g1", "g2", "g3", "g4"].iter().all(|node| files.programs(node).is_empty()));
     files.site.change("s1", &format!("repo add main --from-directory={}", files.site.path("unpacked").display()));
     files.assert_written_once("moved");
     assert_eq!(files.read("restored"), None);
@@ -147,7 +145,7 @@ fn writes_outlast_a_drain_a_move_a_restore_and_a_recovery_until_their_removal() 
 
 #[test]
 fn a_directory_is_imported_before_its_program_starts_and_replaces_nothing() {
-    let Some(mut files) = Files::with_prelude("test -e $0/sub/file || touch began-empty") else { return };
+    let mut files = Files::with_prelude("test -e $0/sub/file || touch began-empty");
     NODES.into_iter().for_each(|node| files.sidecar(node));
     files.site.configure("s1", None, &NODES);
     files.site.supervisor("s1");
@@ -191,7 +189,7 @@ fn a_directory_is_imported_before_its_program_starts_and_replaces_nothing() {
 
 #[test]
 fn an_import_keeps_odd_names_exact_times_and_links() {
-    let Some(mut files) = Files::new(&[]) else { return };
+    let mut files = Files::new(&[]);
     NODES.into_iter().for_each(|node| files.sidecar(node));
     files.site.configure("s1", None, &NODES);
     files.site.supervisor("s1");
@@ -210,7 +208,7 @@ fn an_import_keeps_odd_names_exact_times_and_links() {
 
 #[test]
 fn a_node_of_the_other_mode_is_refused_and_replicas_serve_no_reads() {
-    let Some(mut files) = Files::start(&[]) else { return };
+    let mut files = Files::start(&[]);
     files.kill("g3");
     until("its processes have ended", || files.processes("g3", "").is_empty());
     fs::remove_dir_all(files.site.path("g3")).unwrap();

@@ -1,19 +1,11 @@
 //! How the program is started and ended, with which rights, and what operators are told when that fails.
 
-use super::{Files, NODES, PATH, has_fuse, needs, program};
-use crate::process::{Cluster, PROGRAM, run, until, with};
+use super::{Files, NODES, PATH, program};
 use quorate_blobs::proto::{Blob, GetRequest, blobs_client::BlobsClient};
-use rustix::process::{Signal, geteuid, kill_process};
-use std::{
-    env, fs,
-    io::{self, Write as _},
-    net::TcpStream,
-    process::Command,
-    thread,
-};
+use quorate_test_rig::{Cluster, binary, http, needs, run, until, with};
+use rustix::process::{Signal, kill_process};
+use std::{env, fs, process::Command};
 
-/// Set for a test that runs again in a mount namespace. A supervisor would take `QUORATE_…` for a setting.
-const IS_INSIDE: &str = "BLOBS_IN_MOUNT_NAMESPACE";
 const AS_NOBODY: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups --pdeathsig=keep";
 /// As in a container. The kernel then refuses a new `/proc` in a user namespace, so only `fusermount3` is left.
 const MASK_PROC: &str = "mount --bind /dev/null /proc/version";
@@ -24,29 +16,23 @@ fn words(line: &str) -> Vec<String> {
 }
 
 impl Files {
-    /// Runs the test again in a mount namespace, and returns `None`. There it returns a site that any user can run.
-    fn in_mount_namespace(wrapper: &str) -> Option<Self> {
-        if env::var_os(IS_INSIDE).is_none() {
-            if has_fuse() && needs("root", geteuid().is_root()) {
-                // Removed from outside, where nothing is mounted in it.
-                let directory = tempfile::tempdir().unwrap();
-                let mut inner = Command::new("unshare");
-                inner.arg("--mount").arg(env::current_exe().unwrap()).args(["--exact", thread::current().name()?]);
-                let output = inner.env(IS_INSIDE, "1").env("TMPDIR", directory.path()).output().unwrap();
-                let said = String::from_utf8_lossy(&output.stdout);
-                assert!(said.contains("ok. 1 passed"), "{said}");
-            }
-            return None;
-        }
-        let mut files = Self::new(&[])?;
+    /// Runs a test in a mount namespace, on a site that any user can run. `wrapper` comes before each sidecar's command.
+    fn in_mount_namespace(wrapper: &str, test: impl FnOnce(Self)) {
+        needs::root();
+        needs::mount_namespace(|| test(Self::for_any_user(wrapper)));
+    }
+
+    fn for_any_user(wrapper: &str) -> Self {
+        let mut files = Self::new(&[]);
         files.shell(&format!(
             "chmod 777 . ..; mkdir dev; mount -t tmpfs none dev; mknod -m 666 dev/fuse c 10 229; mount --bind dev/fuse /dev/fuse
-             touch quorate program-copy; mount --bind {PROGRAM:?} quorate; mount --bind {:?} program-copy",
+             touch quorate program-copy; mount --bind {:?} quorate; mount --bind {:?} program-copy",
+binary(),
             env::current_exe().unwrap()
         ));
         files.binary = words(&format!("{wrapper} ./quorate"));
         files.command = program::command("./program-copy".as_ref());
-        Some(files)
+        files
     }
 
     fn shell(&self, script: &str) {
@@ -110,16 +96,17 @@ fn init_writes_a_cluster_that_replicates_files() {
 
 #[test]
 fn a_missing_program_missing_rights_and_missing_fuse_are_named_at_the_start() {
-    let Some(mut files) = Files::in_mount_namespace(AS_NOBODY) else { return };
-    files.command = words("./missing {dir} {listen} hunter2");
-    files.assert_refuses_to_start("\"./missing\" cannot be started: No such file");
-    files.command[0] = "missing".to_owned();
-    files.assert_refuses_to_start("not in $PATH");
-    files.command[0] = "true".to_owned();
-    files.shell("chmod 600 dev/fuse");
-    files.assert_refuses_to_start("/dev/fuse: Permission denied");
-    files.shell("mkdir empty; mount -t tmpfs none empty; cp -a /dev/null empty; mount --bind empty /dev");
-    files.assert_refuses_to_start("--files needs FUSE");
+    Files::in_mount_namespace(AS_NOBODY, |mut files| {
+        files.command = words("./missing {dir} {listen} hunter2");
+        files.assert_refuses_to_start("\"./missing\" cannot be started: No such file");
+        files.command[0] = "missing".to_owned();
+        files.assert_refuses_to_start("not in $PATH");
+        files.command[0] = "true".to_owned();
+        files.shell("chmod 600 dev/fuse");
+        files.assert_refuses_to_start("/dev/fuse: Permission denied");
+        files.shell("mkdir empty; mount -t tmpfs none empty; cp -a /dev/null empty; mount --bind empty /dev");
+        files.assert_refuses_to_start("--files needs FUSE");
+    });
 }
 
 /// Kills each of the primary's keepers, then its sidecar, and then all of them at once.
@@ -156,67 +143,72 @@ fn assert_sigkill_leaves_nothing(files: &mut Files, has_namespaces: bool) {
 
 #[test]
 fn sigkill_leaves_no_process_and_no_mount() {
-    let Some(mut files) = Files::in_mount_namespace("") else { return };
-    files.start_all();
-    assert_sigkill_leaves_nothing(&mut files, true);
+    Files::in_mount_namespace("", |mut files| {
+        files.start_all();
+        assert_sigkill_leaves_nothing(&mut files, true);
+    });
 }
 
-fn with_fusermount() -> Option<Files> {
-    needs("fusermount3", Command::new("fusermount3").arg("-V").output().is_ok()).then_some(())?;
-    let mut files = Files::in_mount_namespace(AS_NOBODY)?;
-    files.shell(MASK_PROC);
-    files.start_all();
-    files.until_logged("mounts use fusermount3");
-    Some(files)
+fn with_fusermount(test: impl FnOnce(Files)) {
+    needs::command("fusermount3", &["fusermount3", "-V"]);
+    Files::in_mount_namespace(AS_NOBODY, |mut files| {
+        files.shell(MASK_PROC);
+        files.start_all();
+        files.until_logged("mounts use fusermount3");
+        test(files);
+    });
 }
 
 #[test]
 fn with_fusermount_sigkill_leaves_nothing_that_outlives_the_next_start() {
-    let Some(mut files) = with_fusermount() else { return };
-    assert_sigkill_leaves_nothing(&mut files, false);
+    with_fusermount(|mut files| {
+        assert_sigkill_leaves_nothing(&mut files, false);
+    });
 }
 
 #[test]
 fn a_write_to_the_bare_mount_point_is_not_acknowledged() {
-    let Some(files) = with_fusermount() else { return };
-    let directory = files.output("echo $BLOBS_DIR");
-    files.shell(&format!("umount --lazy --no-canonicalize {directory}"));
-    // The router retries it in the next run.
-    let is_acknowledged = files.put("sh:chmod 700 $BLOBS_DIR; printf late >$BLOBS_DIR/late", b"").is_ok();
-    files.until_logged("was unmounted");
-    assert!(files.read("late").is_some() || !is_acknowledged);
+    with_fusermount(|files| {
+        let directory = files.output("echo $BLOBS_DIR");
+        files.shell(&format!("umount --lazy --no-canonicalize {directory}"));
+        // The router retries it in the next run.
+        let is_acknowledged = files.put("sh:chmod 700 $BLOBS_DIR; printf late >$BLOBS_DIR/late", b"").is_ok();
+        files.until_logged("was unmounted");
+        assert!(files.read("late").is_some() || !is_acknowledged);
+    });
 }
 
 #[test]
 fn the_program_has_the_same_directory_and_neither_privileges_nor_credentials_however_the_sidecar_mounts() {
-    let Some(mut files) = Files::in_mount_namespace("") else { return };
-    let with_capability = format!("{AS_NOBODY} --inh-caps=+sys_admin --ambient-caps=+sys_admin");
-    files.start_all();
-    for (wrapper, flags, owner, user) in [
-        ("", "", 0, 0),
-        ("", "--user=1234:1234", 0, 1234),
-        ("setpriv --bounding-set=-all,+sys_admin", "", 0, 0),
-        (with_capability.as_str(), "", 65534, 65534),
-        (AS_NOBODY, "", 65534, 65534),
-    ] {
-        files.sidecars.clear();
-        files.shell(&format!("chown -R {owner} g1 g2 g3"));
-        files.binary = words(&format!("env QUORATE_TOKEN=hunter2 {wrapper} ./quorate"));
-        files.flags = words(flags);
-        for node in NODES {
-            files.sidecar(node);
+    Files::in_mount_namespace("", |mut files| {
+        let with_capability = format!("{AS_NOBODY} --inh-caps=+sys_admin --ambient-caps=+sys_admin");
+        files.start_all();
+        for (wrapper, flags, owner, user) in [
+            ("", "", 0, 0),
+            ("", "--user=1234:1234", 0, 1234),
+            ("setpriv --bounding-set=-all,+sys_admin", "", 0, 0),
+            (with_capability.as_str(), "", 65534, 65534),
+            (AS_NOBODY, "", 65534, 65534),
+        ] {
+            NODES.into_iter().for_each(|node| files.kill(node));
+            files.shell(&format!("chown -R {owner} g1 g2 g3"));
+            files.binary = words(&format!("env QUORATE_TOKEN=hunter2 {wrapper} ./quorate"));
+            files.flags = words(flags);
+            for node in NODES {
+                files.sidecar(node);
+            }
+            let said = files.output("echo $BLOBS_DIR $QUORATE_PATH $QUORATE_TOKEN $(id -u) $(stat -c %u $BLOBS_DIR)");
+            assert_eq!(said, format!("/quorate-files {PATH} {user} {user}\n"), "{wrapper} {flags}");
+            files.write("sh:! mount -t tmpfs none $BLOBS_DIR");
+            assert!(!files.output("ls -l /proc/$$/fd").contains("socket:"));
         }
-        let said = files.output("echo $BLOBS_DIR $QUORATE_PATH $QUORATE_TOKEN $(id -u) $(stat -c %u $BLOBS_DIR)");
-        assert_eq!(said, format!("/quorate-files {PATH} {user} {user}\n"), "{wrapper} {flags}");
-        files.write("sh:! mount -t tmpfs none $BLOBS_DIR");
-        assert!(!files.output("ls -l /proc/$$/fd").contains("socket:"));
-    }
+    });
 }
 
 #[test]
 fn a_program_that_crashes_or_freezes_is_restarted_with_its_data_and_after_start_runs_before_calls() {
     let after_start = "--after-start=sh -c 'sleep 0.2; printf {listen} >{dir}/address'";
-    let Some(files) = Files::start(&["--hang-timeout=2s", after_start]) else { return };
+    let files = Files::start(&["--hang-timeout=2s", after_start]);
     for (signal, cause) in [(Signal::KILL, "the program has ended with signal: 9"), (Signal::STOP, "--hang-timeout")] {
         let node = files.primary();
         let former = files.programs(node)[0];
@@ -230,7 +222,7 @@ fn a_program_that_crashes_or_freezes_is_restarted_with_its_data_and_after_start_
 
 #[test]
 fn a_start_that_fails_on_an_unsupported_operation_is_reported_and_fails_no_liveness_probe() {
-    let Some(mut files) = Files::new(&["--after-start=mknod {dir}/pipe p"]) else { return };
+    let mut files = Files::new(&["--after-start=mknod {dir}/pipe p"]);
     files.start_all();
     files.site.until_says("s1", "status", "--after-start has ended with exit status: 1");
     files.site.until_says("s1", "status", "pipe");
@@ -239,15 +231,13 @@ fn a_start_that_fails_on_an_unsupported_operation_is_reported_and_fails_no_liven
     let probes = files.site.address("g9");
     files.flags.push(format!("--probes={probes}"));
     files.sidecar("g1");
-    let mut socket = TcpStream::connect(probes).unwrap();
-    socket.write_all(b"GET /livez HTTP/1.0\r\n\r\n").unwrap();
-    assert!(io::read_to_string(socket).unwrap().contains(" 200 "));
+    assert!(http::get(probes, "/livez").unwrap().contains(" 200 "));
 }
 
 #[test]
 fn with_fsync_wait_a_write_is_replicated_when_fsync_returns() {
     // Without the fsync no cut would begin, because the call never ends.
-    let Some(mut files) = Files::start(&["--fsync=wait", "--settle=1m"]) else { return };
+    let mut files = Files::start(&["--fsync=wait", "--settle=1m"]);
     let primary = files.primary();
     let script = "sh:[ ! -e done ]; printf synced >$BLOBS_DIR/synced; sync $BLOBS_DIR/synced; touch done; sleep 600";
     let mut client = files.client();
@@ -262,36 +252,35 @@ fn with_fsync_wait_a_write_is_replicated_when_fsync_returns() {
 
 #[test]
 fn full_disks_are_named_and_lose_nothing() {
-    let Some(mut files) = Files::in_mount_namespace("") else { return };
-    files.shell("for node in g1 g2 g3; do mkdir $node; mount -t tmpfs -o size=128m none $node; done");
-    files.start_all();
-    files.write("before");
-    // 16 MiB are the sidecar's reserve.
-    files.put("sh:test $(df -m --output=avail $BLOBS_DIR | tail -1) -le 112", b"").unwrap();
-    files.shell("for node in g1 g2 g3; do ! cat /dev/zero >$node/ballast; done");
+    Files::in_mount_namespace("", |mut files| {
+        files.shell("for node in g1 g2 g3; do mkdir $node; mount -t tmpfs -o size=128m none $node; done");
+        files.start_all();
+        files.write("before");
+        // 16 MiB are the sidecar's reserve.
+        files.put("sh:test $(df -m --output=avail $BLOBS_DIR | tail -1) -le 112", b"").unwrap();
+        files.shell("for node in g1 g2 g3; do ! cat /dev/zero >$node/ballast; done");
 
-    let data = "x".repeat(1 << 20);
-    let mut request = super::request(Blob { key: "during".into(), data: data.clone().into() });
-    request.set_timeout(std::time::Duration::from_secs(2));
-    let is_acknowledged = files.site.runtime.block_on(files.client().put(request)).is_ok();
-    files.site.until_says("s1", "status", "No space left on device");
+        let data = "x".repeat(1 << 20);
+        let mut request = super::request(Blob { key: "during".into(), data: data.clone().into() });
+        request.set_timeout(std::time::Duration::from_secs(2));
+        let is_acknowledged = files.site.runtime.block_on(files.client().put(request)).is_ok();
+        files.site.until_says("s1", "status", "No space left on device");
 
-    files.shell("rm g?/ballast");
-    until("writes succeed again", || files.put("after", b"").is_ok());
-    files.assert_written_once("before");
-    assert!(!is_acknowledged || files.read("during") == Some(data));
+        files.shell("rm g?/ballast");
+        until("writes succeed again", || files.put("after", b"").is_ok());
+        files.assert_written_once("before");
+        assert!(!is_acknowledged || files.read("during") == Some(data));
+    });
 }
 
 #[test]
 fn dev_serves_calls_that_name_no_repository_and_fails_over() {
-    if !has_fuse() {
-        return;
-    }
+    needs::fuse();
     let command = program::command(&env::current_exe().unwrap());
     let arguments = ["--supervisors=1", "--files", "--"].into_iter().chain(command.iter().map(String::as_str));
-    let cluster = Cluster::start_with(&arguments.collect::<Vec<_>>());
+    let cluster = Cluster::launch(&[], &arguments.collect::<Vec<_>>());
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let mut client = runtime.block_on(BlobsClient::connect(format!("http://127.0.0.1:{}", cluster.port + 10))).unwrap();
+    let mut client = runtime.block_on(BlobsClient::connect(format!("http://{}", cluster.router(0)))).unwrap();
     runtime.block_on(client.put(Blob { key: "a".into(), data: b"b".into() })).unwrap();
 
     let primary = cluster.ask(&["primary", PATH]).1[..2].to_owned();
@@ -305,7 +294,7 @@ fn dev_serves_calls_that_name_no_repository_and_fails_over() {
     assert_eq!(cluster.interrupt(), Some(0));
     assert!(!directory.exists());
 
-    // A program that does not start, on the ports that are free now.
+    // A program that does not start, on the ports that are still reserved.
     let sockets = tempfile::tempdir().unwrap();
     let script = "echo unknown flag >&2; exit 3";
     let arguments = ["dev", &port, "--supervisors=1", "--files", "--", "sh", "-c", script, "{dir}", "{port}"];

@@ -1,7 +1,6 @@
 //! Streams, long polls and standard calls through the router, from clients that name no repository.
 
 use super::{Files, NODES};
-use crate::process::until;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
@@ -12,6 +11,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate::transport::grpc::BytesCodec;
+use quorate_test_rig::{until, within};
 use rustix::process::Signal;
 use std::{
     convert::Infallible,
@@ -62,8 +62,8 @@ enum Requests {
 }
 
 impl Files {
-    fn with_echo(flags: &[&str]) -> Option<Self> {
-        let mut files = Self::new(flags)?;
+    fn with_echo(flags: &[&str]) -> Self {
+        let mut files = Self::new(flags);
         for word in &mut files.command {
             *word = word.replace("files::program::main", "files::routing::program");
         }
@@ -78,7 +78,7 @@ impl Files {
         files.site.supervisor("s1");
         files.site.change("s1", "repo add main");
         files.until_well();
-        Some(files)
+        files
     }
 
     /// Returns with the first response. The request is a health check that names a service.
@@ -134,12 +134,11 @@ impl Files {
 
 #[test]
 fn streams_hold_nothing_up_and_end_so_that_clients_reconnect() {
-    let Some(mut files) = Files::with_echo(&["--long=/t.T/Poll*", "--long=/t.T/Chat"]) else { return };
+    let mut files = Files::with_echo(&["--long=/t.T/Poll*", "--long=/t.T/Chat"]);
     files.assert_cuts_off("Switchover", |files| {
         let to = files.follower();
-        let began = Instant::now();
+        // The polls never end and have no deadline, so a switchover that waited for them would not succeed.
         files.site.change("s1", &format!("switchover main --to={to}"));
-        assert!(began.elapsed() < Duration::from_secs(5), "it has waited for the polls");
     });
 
     files.until_well();
@@ -150,15 +149,15 @@ fn streams_hold_nothing_up_and_end_so_that_clients_reconnect() {
     files.until_well();
     files.assert_cuts_off("Kill", |files| files.kill(files.primary()));
     files.assert_cuts_off("Stop", |files| {
-        let began = Instant::now();
-        files.site.stop("s1");
-        assert!(began.elapsed() < Duration::from_secs(15), "it has waited for the polls");
+        files.site.signal("s1", Signal::TERM);
+        // After 20 s a router ends all calls anyway.
+        within(Duration::from_secs(15), "the stop does not wait for the polls", || files.site.has_ended("s1"));
     });
 }
 
 #[test]
 fn all_calls_reach_the_primary_and_only_listed_ones_are_reads() {
-    let Some(files) = Files::with_echo(&[]) else { return };
+    let files = Files::with_echo(&[]);
     for method in ["/grpc.health.v1.Health/Check", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"] {
         assert!(files.unary(method, &[]).unwrap().ends_with(b"t.T"), "{method}");
     }
@@ -181,7 +180,7 @@ fn all_calls_reach_the_primary_and_only_listed_ones_are_reads() {
 
 #[test]
 fn long_polls_are_no_stall_and_the_programs_errors_cause_no_failover() {
-    let Some(files) = Files::with_echo(&["--settle=100ms"]) else { return };
+    let files = Files::with_echo(&["--settle=100ms"]);
     let primary = files.primary();
     let began = Instant::now();
     until("errors have lasted for longer than a router tolerates", || {

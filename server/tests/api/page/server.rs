@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-const PAGE: &str = include_str!("../../src/page/index.html");
+const PAGE: &str = include_str!("../../../src/page/index.html");
 const POLICY: &str = "default-src 'none'; script-src 'nonce-r4nd0m'; style-src 'nonce-r4nd0m'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 

@@ -1,5 +1,4 @@
 //! The live page in headless Chromium, which has to be installed.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, clippy::panic)]
 
 mod browser;
 mod overview;
@@ -10,25 +9,32 @@ use browser::Browser;
 use overview::{change, failed_over, healthy, large, moving, node, rebuilding, rename_all};
 use serde_json::{Value, json};
 use server::Server;
-use std::time::{Duration, Instant};
 
 /// Opens the page and waits until it shows the overview.
 fn open(overview: &Value) -> (Server, Browser) {
+    open_after("", overview)
+}
+
+/// A script after which the page's time is the variable `clock`.
+const PAUSED_CLOCK: &str = "window.clock = Date.now(); Date.now = () => clock";
+
+/// Like [`open`], and runs a script before those of the page.
+fn open_after(script: &str, overview: &Value) -> (Server, Browser) {
     let server = Server::start(overview);
-    let mut browser = Browser::open(server.address());
+    let mut browser = Browser::open_after(script, server.address());
     browser.until("location.href !== 'about:blank' && document.querySelector('#traffic:not([hidden])')");
     (server, browser)
 }
 
 #[test]
 fn shows_a_failover_within_a_second_without_a_reload() {
-    let (server, mut browser) = open(&healthy());
+    let (server, mut browser) = open_after(PAUSED_CLOCK, &healthy());
     browser.until("headline.textContent === 'All 120,344 repositories are served.'");
     browser.eval("window.loadedOnce = true");
-    let sent = Instant::now();
+    // This listener runs right after that of the page, before any timer or request.
+    browser.eval("source.addEventListener('overview', () => window.headlineAtEvent = headline.textContent)");
     server.send(&failed_over());
-    browser.until("headline.textContent.startsWith('12 of 120,344 repositories cannot be written')");
-    assert!(sent.elapsed() < Duration::from_secs(1), "took {:?}", sent.elapsed());
+    browser.until("window.headlineAtEvent?.startsWith('12 of 120,344 repositories cannot be written')");
     browser.until("nodes.rows[0].innerText.includes('unhealthy')");
     browser.until("nodes.rows[0].innerText.includes('47 of 60 answered, the last one did not')");
     browser.until("changes.innerText.includes('40,101 repositories moved away from g1')");
@@ -101,7 +107,7 @@ fn a_browser_of_five_years_ago_shows_the_same() {
     browser.until("!document.querySelector('#rest').innerText.includes('Nothing changed.')");
     assert!(browser.errors.is_empty(), "{:?}", browser.errors);
     // A browser drops a whole rule if it does not know one of its selectors.
-    let page = include_str!("../../src/page/index.html");
+    let page = include_str!("../../../src/page/index.html");
     let selectors = page.split('{').filter_map(|rule| rule.rsplit(['}', ';']).next());
     let shared: Vec<&str> = selectors.filter(|selector| selector.contains(":has(") && selector.contains(',')).collect();
     assert_eq!(shared, Vec::<&str>::new());
@@ -109,11 +115,12 @@ fn a_browser_of_five_years_ago_shows_the_same() {
 
 #[test]
 fn says_when_the_stream_is_lost_and_reconnects() {
-    let (server, mut browser) = open(&healthy());
+    let (server, mut browser) = open_after(PAUSED_CLOCK, &healthy());
     browser.until("lost.textContent === ''");
     server.refuse_streams();
     browser.until("lost.getAttribute('role') === 'alert' && lost.textContent.startsWith('Connection lost.')");
     for age in ["1 s ago", "2 s ago"] {
+        browser.eval("clock += 1_000");
         browser.until(&format!("document.querySelector('#origin').textContent.endsWith('{age}')"));
     }
     server.accept_streams();

@@ -1,6 +1,6 @@
 //! The Debian package: built from a stand-in for the binary, then installed into a temporary folder, removed and purged.
 
-use super::{check_if_installed, need, read, repository};
+use super::{need, read, repository};
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
@@ -175,7 +175,7 @@ fn shells_accept_the_scripts() {
     for script in ["build", "scripts/postinst", "scripts/prerm", "scripts/postrm"] {
         let path = repository("packaging/debian").join(script);
         need(Command::new("sh").arg("-n").arg(&path), "every Unix has a shell");
-        check_if_installed(Command::new("shellcheck").arg(&path));
+        need(Command::new("shellcheck").arg(&path), "apt-get install shellcheck");
         let text = read(&format!("packaging/debian/{script}"));
         assert!(!text.contains("systemctl enable") && !text.contains("systemctl start"), "{script} starts something");
     }

@@ -1,47 +1,44 @@
-//! The unit. `systemd-analyze` exists only where systemd runs; elsewhere these tests check less.
+//! The units, as `systemd-analyze` judges them.
 
-use super::{read, run};
+use super::{need, read, run};
 use std::{collections::BTreeSet, fs, process::Command};
 
 const UNIT: &str = "packaging/systemd/quorate.service";
+const INSTALL: &str = "apt-get install systemd";
 
 /// Runs `systemd-analyze` on a copy of the unit that starts a program which exists here.
-fn analyze(unit: &str, arguments: &[&str]) -> Option<Result<String, String>> {
+fn analyze(unit: &str, arguments: &[&str]) -> Result<String, String> {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let copy = folder.path().join("quorate.service");
     fs::write(&copy, unit.replace("/usr/bin/quorate", "/bin/sh")).expect("a copy of the unit");
-    let result = run(Command::new("systemd-analyze").args(arguments).arg(&copy));
-    if result.is_none() {
-        eprintln!("not checked, because systemd-analyze is not installed");
-    }
-    result
+    run(Command::new("systemd-analyze").args(arguments).arg(&copy), INSTALL)
 }
 
 /// What systemd says about the unit itself, without what it says about the machine's other units.
-fn complaints(unit: &str) -> Option<Vec<String>> {
-    let (Ok(printed) | Err(printed)) = analyze(unit, &["verify", "--man=no"])?;
+fn complaints(unit: &str) -> Vec<String> {
+    let (Ok(printed) | Err(printed)) = analyze(unit, &["verify", "--man=no"]);
     let about_unit = printed.lines().filter(|line| line.contains("quorate.service:"));
     // Versions before 253 keep the type of the line before.
-    Some(about_unit.filter(|line| !line.contains("ignoring: notify-reload")).map(str::to_owned).collect())
+    about_unit.filter(|line| !line.contains("ignoring: notify-reload")).map(str::to_owned).collect()
 }
 
 #[test]
 fn systemd_accepts_the_unit_where_it_is_installed() {
     let unit = read(UNIT);
-    let Some(found) = complaints(&unit) else { return };
+    let found = complaints(&unit);
     assert_eq!(found, [""; 0]);
     let found = complaints(&unit.replace("ProtectHome=yes", "ProtectHome=perhaps"));
-    assert!(found.is_some_and(|found| !found.is_empty()), "a wrong value is reported");
+    assert!(!found.is_empty(), "a wrong value is reported");
 }
 
 #[test]
 fn the_unit_is_hardened_where_systemd_is_installed() {
     // The tool's scale ends with 100. Units without any protection have 96.
     let limit = ["security", "--offline=true", "--no-pager", "--threshold=20"];
-    let Some(result) = analyze(&read(UNIT), &limit) else { return };
+    let result = analyze(&read(UNIT), &limit);
     result.unwrap_or_else(|exposed| panic!("{exposed}"));
     let exposed = read(UNIT).replace("SystemCallFilter=", "# ").replace("CapabilityBoundingSet=", "# ");
-    assert!(analyze(&exposed, &limit).is_some_and(|result| result.is_err()), "missing protection is reported");
+    assert!(analyze(&exposed, &limit).is_err(), "missing protection is reported");
 }
 
 #[test]
@@ -57,13 +54,13 @@ fn the_sidecar_stops_before_its_service_and_systemd_accepts_its_unit() {
     let unit = read("packaging/systemd/quorate-sidecar.service");
     assert!(unit.lines().any(|line| line == "KillMode=mixed"));
     // The copy is named quorate.service, and cannot be ordered after itself.
-    assert_eq!(complaints(&unit.replace("After=quorate.service", "")).unwrap_or_default(), [""; 0]);
+    assert_eq!(complaints(&unit.replace("After=quorate.service", "")), [""; 0]);
 }
 
 #[test]
 fn systemd_accepts_the_drop_in_for_files_and_allows_the_keepers_system_calls() {
     let unit = read("packaging/systemd/quorate-sidecar.service") + &read("packaging/systemd/files.conf");
-    let Some(found) = complaints(&unit.replace("After=quorate.service", "")) else { return };
+    let found = complaints(&unit.replace("After=quorate.service", ""));
     assert_eq!(found, [""; 0]);
     let allowed: BTreeSet<String> =
         unit.lines().filter_map(|line| line.strip_prefix("SystemCallFilter=")).flat_map(members).collect();
@@ -85,16 +82,9 @@ fn members(name: &str) -> BTreeSet<String> {
     if !name.starts_with('@') {
         return BTreeSet::from([name.to_owned()]);
     }
-    match run(Command::new("systemd-analyze").args(["syscall-filter", name])) {
-        Some(listed) => {
-            let listed = listed.unwrap_or_else(|failed| panic!("{failed}"));
-            let names = listed.lines().skip(1).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-            names.flat_map(members).collect()
-        }
-        // Enough to find the call that lowers a priority.
-        None if name == "@system-service" => CALLS.split_whitespace().map(str::to_owned).collect(),
-        None => BTreeSet::from(["setpriority".to_owned()]),
-    }
+    let listed = need(Command::new("systemd-analyze").args(["syscall-filter", name]), INSTALL);
+    let names = listed.lines().skip(1).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    names.flat_map(members).collect()
 }
 
 #[test]

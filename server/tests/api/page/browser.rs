@@ -7,11 +7,13 @@ use std::{
     io::{BufRead, BufReader, Write},
     os::unix::process::CommandExt,
     process::{Child, ChildStdin, Command, Stdio},
-    sync::mpsc::{self, Receiver},
+    sync::{
+        Mutex,
+        mpsc::{self, Receiver},
+    },
     thread,
     time::Duration,
 };
-use tempfile::TempDir;
 
 /// How long a condition may take, and how long Chromium may take to answer.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -34,38 +36,34 @@ const FLAGS: [&str; 14] = [
     "--password-store=basic",
 ];
 
-/// One page in a Chromium of its own, which ends with it.
-pub struct Browser {
-    process: Child,
+/// Instances without a page. They are reused, because a start costs more than most tests.
+static IDLE: Mutex<Vec<Chromium>> = Mutex::new(Vec::new());
+
+/// A running Chromium. It exits when its pipe closes, at the latest with this process, and its shell then removes the profile.
+struct Chromium {
+    _shell: Child,
     commands: ChildStdin,
     messages: Receiver<Value>,
-    session: Option<String>,
+    /// The id of the last command.
     sent: u64,
-    /// Exceptions, console errors and violations of the content security policy.
-    pub errors: Vec<String>,
-    _profile: TempDir,
 }
 
-impl Browser {
-    /// Opens the address in a window of 1280 pixels.
-    pub fn open(address: &str) -> Browser {
-        Self::open_after("", address)
-    }
-
-    /// The same, but runs a script before those of the page.
-    pub fn open_after(script: &str, address: &str) -> Browser {
-        let profile = tempfile::tempdir().unwrap();
+impl Chromium {
+    fn start() -> Chromium {
+        let program = program();
+        let profile = tempfile::tempdir().unwrap().keep();
         // Chromium reads commands from descriptor 3 and answers on 4.
+        let script = r#"exec 3<&0 4>&1 </dev/null >/dev/null 2>&1; "$0" "$@"; rm -rf "$PROFILE""#;
         let mut process = Command::new("sh");
-        process.args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null 2>&1"#]).arg(program()).args(FLAGS);
-        process.arg(format!("--user-data-dir={}", profile.path().display()));
+        process.args(["-c", script]).arg(program).args(FLAGS).env("PROFILE", &profile);
+        process.arg(format!("--user-data-dir={}", profile.display()));
         if rustix::process::geteuid().is_root() {
             process.arg("--no-sandbox");
         }
         // Whatever Chromium writes elsewhere disappears with the profile.
         process
-            .env("HOME", profile.path())
-            .env("TMPDIR", profile.path())
+            .env("HOME", &profile)
+            .env("TMPDIR", &profile)
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
@@ -80,10 +78,29 @@ impl Browser {
                 }
             }
         });
-        let errors = Vec::new();
-        let mut browser = Browser { process, commands, messages, session: None, sent: 0, errors, _profile: profile };
-        let target = browser.call("Target.createTarget", &json!({"url": "about:blank"}));
-        let attach = json!({"targetId": target["targetId"], "flatten": true});
+        Chromium { _shell: process, commands, messages, sent: 0 }
+    }
+}
+
+/// A new page in a Chromium that no other test uses meanwhile.
+pub struct Browser {
+    /// `None` only while the value is dropped.
+    chromium: Option<Chromium>,
+    /// The id of the page.
+    target: Value,
+    session: Option<String>,
+    /// Exceptions, console errors and violations of the content security policy.
+    pub errors: Vec<String>,
+}
+
+impl Browser {
+    /// Opens the address in a window of 1280 pixels, and runs a script before those of the page.
+    pub fn open_after(script: &str, address: &str) -> Browser {
+        let idle = IDLE.lock().unwrap().pop();
+        let chromium = Some(idle.unwrap_or_else(Chromium::start));
+        let mut browser = Browser { chromium, target: Value::Null, session: None, errors: Vec::new() };
+        browser.target = browser.call("Target.createTarget", &json!({"url": "about:blank"}))["targetId"].take();
+        let attach = json!({"targetId": browser.target, "flatten": true});
         browser.session = browser.call("Target.attachToTarget", &attach)["sessionId"].as_str().map(str::to_owned);
         for domain in ["Page", "Runtime", "Log"] {
             browser.call(&format!("{domain}.enable"), &json!({}));
@@ -96,21 +113,24 @@ impl Browser {
 
     /// Sends a command and returns its result.
     pub fn call(&mut self, method: &str, params: &Value) -> Value {
-        self.sent += 1;
-        let mut command = json!({"id": self.sent, "method": method, "params": params});
+        let chromium = self.chromium.as_mut().unwrap();
+        chromium.sent += 1;
+        let mut command = json!({"id": chromium.sent, "method": method, "params": params});
         if let Some(session) = &self.session {
             command["sessionId"] = json!(session);
         }
-        let sent = write!(self.commands, "{command}\0").and_then(|()| self.commands.flush());
+        let sent = write!(chromium.commands, "{command}\0").and_then(|()| chromium.commands.flush());
         sent.unwrap_or_else(|error| panic!("Chromium ended before {method}: {error}"));
         loop {
-            let message = self.messages.recv_timeout(PATIENCE);
+            let message = chromium.messages.recv_timeout(PATIENCE);
             let mut message = message.unwrap_or_else(|error| panic!("Chromium does not answer {method}: {error}"));
-            if message["id"] == self.sent {
+            if message["id"] == chromium.sent {
                 assert!(message["error"].is_null(), "{method}: {}", message["error"]);
                 return message["result"].take();
             }
             match message["method"].as_str() {
+                // A late event of an earlier page.
+                _ if message["sessionId"].as_str() != self.session.as_deref() => {}
                 Some("Runtime.exceptionThrown") => self.errors.push(message["params"]["exceptionDetails"].to_string()),
                 Some("Log.entryAdded") if message["params"]["entry"]["level"] == "error" => {
                     self.errors.push(message["params"]["entry"].to_string());
@@ -176,10 +196,11 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        if let Some(group) = i32::try_from(self.process.id()).ok().and_then(rustix::process::Pid::from_raw) {
-            let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
+        if !thread::panicking() {
+            self.session = None;
+            self.call("Target.closeTarget", &json!({"targetId": self.target}));
+            IDLE.lock().unwrap().extend(self.chromium.take());
         }
-        let _ = self.process.wait();
     }
 }
 

@@ -1,7 +1,7 @@
 //! The dashboard and the alert rules.
 
 use super::{
-    check_if_installed, list,
+    list, need,
     promql::{self, Names},
     read, text, yaml,
 };
@@ -138,9 +138,9 @@ fn promtool(arguments: &[&str]) {
     // JSON is YAML.
     put("dashboard.yml", &dashboard_as_rules().to_string());
     for test in ["alerts_test.yml", "gaps_test.yml", "dashboard_test.yml"] {
-        put(test, &read(&format!("server/tests/packaging/{test}")));
+        put(test, &read(&format!("server/tests/api/packaging/{test}")));
     }
-    check_if_installed(Command::new("promtool").args(arguments).current_dir(folder.path()));
+    need(Command::new("promtool").args(arguments).current_dir(folder.path()), "it comes with Prometheus");
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! What quorate ships with, in `packaging/`: each file is checked against the documentation, against the other files, and
 //! by the tools that read it. Everything is written to temporary folders.
 //!
-//! `promtool`, `shellcheck` and `systemd-analyze` are used where they are installed; `scripts/test` installs the first two.
-//! The Debian package needs `dpkg`, which other systems have as a package, too.
+//! These tests need `dpkg`, `promtool`, `shellcheck` and `systemd-analyze`.
 
 mod containers;
 mod debian;
@@ -14,7 +13,6 @@ mod versions;
 use serde_json::{Value, json};
 use std::{
     fs,
-    io::ErrorKind,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -59,31 +57,17 @@ fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).unwrap_or_else(|| panic!("no list at {pointer} in {value:#}"))
 }
 
-/// What a command printed to stdout and stderr. `Ok` if it succeeded; `None` if the program is not installed.
-fn run(command: &mut Command) -> Option<Result<String, String>> {
-    let output = match command.output() {
-        Ok(output) => output,
-        // The second one: a folder of PATH is closed to this user.
-        Err(error) if [ErrorKind::NotFound, ErrorKind::PermissionDenied].contains(&error.kind()) => return None,
-        Err(error) => panic!("{command:?}: {error}"),
-    };
+/// What a command printed to stdout and stderr. `Ok` if it succeeded. `install` says how to get a missing program.
+fn run(command: &mut Command, install: &str) -> Result<String, String> {
+    let output = command.output();
+    let output =
+        output.unwrap_or_else(|error| panic!("this test needs {:?} ({error}): {install}", command.get_program()));
     let printed = [output.stdout, output.stderr].concat();
     let printed = String::from_utf8_lossy(&printed).into_owned();
-    Some(if output.status.success() { Ok(printed) } else { Err(format!("{command:?}: {}\n{printed}", output.status)) })
+    if output.status.success() { Ok(printed) } else { Err(format!("{command:?}: {}\n{printed}", output.status)) }
 }
 
-/// Runs a command that must succeed, of a program that every developer can install.
+/// Runs a command that must succeed.
 fn need(command: &mut Command, install: &str) -> String {
-    match run(command) {
-        Some(result) => result.unwrap_or_else(|failed| panic!("{failed}")),
-        None => panic!("{:?} is not installed: {install}", command.get_program()),
-    }
-}
-
-/// Runs a command that must succeed if its program is installed.
-fn check_if_installed(command: &mut Command) {
-    match run(command) {
-        Some(result) => drop(result.unwrap_or_else(|failed| panic!("{failed}"))),
-        None => eprintln!("not checked, because {:?} is not installed", command.get_program()),
-    }
+    run(command, install).unwrap_or_else(|failed| panic!("{failed}"))
 }
