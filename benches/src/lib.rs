@@ -1,4 +1,4 @@
-//! Shared by the benchmarks and the `ratios` program: a database of a known size, the measured operations, and
+//! Shared by the benchmarks and the binary `bench`: a database of a known size, the measured operations, and
 //! statistics.
 //!
 //! The results are ratios, not times: both operations of a ratio alternate within one run, on one connection pool and
@@ -8,16 +8,15 @@ pub mod bulk_failover;
 pub mod database;
 pub mod false_alarms;
 pub mod fleet;
+pub mod idle_nodes;
 pub mod placement;
 pub mod primaries;
-pub mod process;
 pub mod proxy;
 pub mod replica_reads;
 pub mod replication;
 pub mod rounds;
 pub mod sample;
 pub mod scale;
-pub mod served;
 
 pub use quorate_test_postgres as postgres;
 

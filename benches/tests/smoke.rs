@@ -153,11 +153,9 @@ fn false_alarms_are_found_where_one_miss_is_enough() {
 /// The benchmark with real processes runs its faults and loses no write.
 #[test]
 fn the_failover_harness_plays() {
-    let benchmark = std::path::Path::new(env!("CARGO_BIN_EXE_failover"));
-    let program = benchmark.with_file_name("quorate");
-    assert!(program.exists(), "{} is missing: test with --workspace", program.display());
+    let mut benchmark = std::process::Command::new(env!("CARGO_BIN_EXE_bench"));
     let words = "--trials 1 --sqlite --repositories 30 --faults kill,switchover,router".split(' ');
-    let played = std::process::Command::new(benchmark).arg(program).args(words).output().unwrap();
+    let played = benchmark.args(["failover", quorate_test_rig::binary()]).args(words).output().unwrap();
     let output = String::from_utf8_lossy(&played.stdout);
     assert!(played.status.success(), "{output}\n{}", String::from_utf8_lossy(&played.stderr));
     for expected in ["| Kill | ", "| Switchover | ", "| Router | - | ", "none is lost"] {

@@ -1,6 +1,6 @@
 //! Measures the cost of Praefect's increments on its own database, before and after adoption. Prints Markdown.
 //!
-//! `cargo run --release -p quorate-benches --bin adoption`
+//! `cargo run --release -p quorate-benches -- adoption`
 
 use quorate::{
     rules::settings::{Profile, Settings},
@@ -30,7 +30,7 @@ UPDATE repositories SET generation = generation + 1 WHERE repository_id IN (SELE
 const TURNS: i64 = 20_000;
 
 #[actix_rt::main]
-async fn main() -> Result<()> {
+pub(crate) async fn main() -> Result<()> {
     let mut sessions = Vec::new();
     for adopted in [false, true] {
         let url = postgres::cluster().database(false).await;

@@ -1,21 +1,20 @@
 //! Times failovers of the real thing: `quorate serve` with routers, nodes of the blob service, and a client that writes all the time.
 //!
-//! `cargo run --release -p quorate-benches --bin failover -- target/release/quorate --help`
+//! `cargo run --release -p quorate-benches -- failover target/release/quorate --help`
 
 mod client;
-mod cluster;
 mod network;
-mod server;
+mod scene;
 
 use clap::{Parser, ValueEnum};
 use client::Writer;
-use cluster::{Cluster, until};
 use futures_util::future::try_join_all;
 use quorate_benches::{
     Result,
     sample::{Samples, machine},
 };
 use rustix::process::Signal;
+use scene::{NODES, Scene, supervisor_name, until};
 use std::{
     path::PathBuf,
     time::{Duration, Instant},
@@ -73,30 +72,27 @@ enum Fault {
 
 // One thread, because the kernel kills the child processes when the thread that started them ends.
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let options = Options::parse();
-    let mut cluster = Cluster::start(&options).await?;
-    let writer = Writer::start(&cluster.routers)?;
+pub(crate) async fn main() -> Result<()> {
+    let options = Options::parse_from(std::env::args().skip(1));
+    quorate_test_rig::use_binary(&options.program);
+    let mut scene = Scene::start(&options).await?;
+    let writer = Writer::start(&scene.routers)?;
     println!("{}; {} trials of each fault; milliseconds, p50 / p99", machine(), options.trials);
     println!("| fault | every supervisor names a new primary | longest call | failed calls |\n|---|---|---|---|");
     for &fault in &options.faults {
         let (mut elected, mut longest, mut failed) = (Samples::default(), Samples::default(), 0);
         for _ in 0..options.trials {
-            cluster.upgrade_one().await?;
-            until("the cluster has recovered", async || cluster.recovered().await.and(writer.reaches_all())).await?;
-            let (primary, router) = (cluster.primary(0).await?, writer.router());
+            scene.upgrade_one().await?;
+            until("the cluster has recovered", async || scene.recovered().await.and(writer.reaches_all())).await?;
+            let (primary, router) = (scene.primary(0).await?, writer.router());
             writer.take_calls();
             let began = Instant::now();
-            let has_deposed = inflict(fault, &mut cluster, primary, router).await?;
+            let has_deposed = inflict(fault, &mut scene, primary, router).await?;
             if has_deposed {
-                let cluster = &cluster;
-                try_join_all((0..cluster.routers.len()).map(|supervisor| {
+                let scene = &scene;
+                try_join_all((0..scene.routers.len()).map(|supervisor| {
                     until("there is a new primary", async move || {
-                        if cluster.primary(supervisor).await? == primary {
-                            Err("it is unchanged".into())
-                        } else {
-                            Ok(())
-                        }
+                        if scene.primary(supervisor).await? == primary { Err("it is unchanged".into()) } else { Ok(()) }
                     })
                 }))
                 .await?;
@@ -108,7 +104,7 @@ async fn main() -> Result<()> {
             longest.push(calls.longest);
             failed += calls.failed;
             writer.verify().await?;
-            cluster.heal(primary).await?;
+            scene.heal(primary).await?;
         }
         println!("| {fault:?} | {} | {} | {failed} |", cell(&elected), cell(&longest));
     }
@@ -117,22 +113,22 @@ async fn main() -> Result<()> {
 }
 
 /// Returns whether the fault calls for another primary.
-async fn inflict(fault: Fault, cluster: &mut Cluster, primary: usize, router: usize) -> Result<bool> {
+async fn inflict(fault: Fault, scene: &mut Scene, primary: usize, router: usize) -> Result<bool> {
     match fault {
-        Fault::Kill => cluster.nodes[primary].signal(Signal::KILL)?,
-        Fault::Freeze => cluster.nodes[primary].signal(Signal::STOP)?,
+        Fault::Kill => scene.signal(NODES[primary], Signal::KILL),
+        Fault::Freeze => scene.signal(NODES[primary], Signal::STOP),
         Fault::Restart => {
-            cluster.nodes[primary].signal(Signal::KILL)?;
-            cluster.nodes[primary].recover().await?;
+            scene.signal(NODES[primary], Signal::KILL);
+            scene.revive().await?;
         }
-        Fault::Drop => cluster.drop_packets(primary)?,
-        Fault::Switchover => cluster.switchover((primary + 1) % cluster.nodes.len()).await?,
-        Fault::Supervisor | Fault::Router if cluster.routers.len() < 2 => {
+        Fault::Drop => scene.drop_packets(primary)?,
+        Fault::Switchover => scene.switchover((primary + 1) % NODES.len()).await?,
+        Fault::Supervisor | Fault::Router if scene.routers.len() < 2 => {
             return Err("it is the only supervisor".into());
         }
-        Fault::Supervisor => cluster.supervisors[(router + 1) % cluster.routers.len()].signal(Signal::KILL)?,
-        Fault::Router => cluster.supervisors[router].signal(Signal::KILL)?,
-        Fault::Database => cluster.database.as_ref().ok_or("SQLite has no server to restart")?.restart().await?,
+        Fault::Supervisor => scene.signal(&supervisor_name((router + 1) % scene.routers.len()), Signal::KILL),
+        Fault::Router => scene.signal(&supervisor_name(router), Signal::KILL),
+        Fault::Database => scene.restart_database().await?,
     }
     Ok(matches!(fault, Fault::Kill | Fault::Freeze | Fault::Drop | Fault::Switchover))
 }

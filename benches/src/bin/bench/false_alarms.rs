@@ -1,6 +1,6 @@
 //! Counts false verdicts of a healthy cluster in simulated time.
 //!
-//! `cargo run --release -p quorate-benches --bin false_alarms -- [--node-hours N] [--profile default|lan] [--seed N]
+//! `cargo run --release -p quorate-benches -- false_alarms [--node-hours N] [--profile default|lan] [--seed N]
 //! [--node-stall-ms N] [--timeout-floor-ms N]`
 
 use quorate::{
@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 /// Simulated hours per node.
 const HOURS: u64 = 1_000;
 
-fn main() -> Result<()> {
+pub(crate) fn main() -> Result<()> {
     let (mut node_hours, mut profile, mut seed) = (1_000_000_u64, Profile::Default, 1_u64);
     let mut node_stall_max = Duration::from_millis(500);
     let mut timeout_floor = None;
-    let mut words = std::env::args().skip(1);
+    let mut words = crate::arguments();
     while let Some(key) = words.next() {
         let value = words.next().ok_or_else(|| format!("{key} needs a value"))?;
         match key.as_str() {

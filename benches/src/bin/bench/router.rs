@@ -1,4 +1,4 @@
-//! What does the router cost? `cargo run --release -p quorate-benches --bin router -- target/release/quorate [SECONDS]`
+//! What does the router cost? `cargo run --release -p quorate-benches -- router target/release/quorate [SECONDS]`
 //!
 //! Starts three storage nodes that do nothing but answer, `quorate serve` with its router and SQLite, and nginx with `grpc_pass`, all on
 //! this machine. The same client then calls a node directly, through nginx, and through the router, in turns of a second. Only the router
@@ -9,9 +9,9 @@ use http::uri::PathAndQuery;
 use quorate::transport::grpc::BytesCodec;
 use quorate_benches::{
     Result,
-    process::{Process, free_port},
     sample::{Samples, machine},
 };
+use quorate_test_rig::{Process, Site, use_binary};
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -20,7 +20,7 @@ use std::{
     net::Ipv4Addr,
     path::Path,
     pin::Pin,
-    process::{Command, Stdio},
+    process::Command,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -39,8 +39,8 @@ const CALLERS: [(usize, usize); 3] = [(1, 1), (64, 4), (1_000, 8)];
 /// Length of a written and of a read message.
 const LENGTH: usize = 1_024;
 
-fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+pub(crate) fn main() -> Result<()> {
+    let arguments: Vec<String> = crate::arguments().collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["node", port] => runtime.block_on(node(port.parse()?)),
@@ -51,18 +51,21 @@ fn main() -> Result<()> {
 }
 
 async fn compare(program: &str, seconds: usize) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (ports, mut processes) = ([free_port()?, free_port()?, free_port()?], Vec::new());
-    for port in ports {
-        let node = Command::new(std::env::current_exe()?).args(["node", &port.to_string()]).spawn()?;
-        processes.push(Process(node));
+    use_binary(program);
+    let site = Site::new();
+    let port = |name| site.address(name).port();
+    let nodes = ["g1", "g2", "g3"];
+    for node in nodes {
+        site.start(node, Command::new(std::env::current_exe()?).args(["router", "node", &port(node).to_string()]));
     }
-    let (router, nginx) = (free_port()?, free_port()?);
-    processes.push(serve(program, folder.path(), ports, router)?);
-    processes.push(start_nginx(folder.path(), ports[0], nginx)?);
+    let router = format!("router.listen = '{}'\nrouter.create = true\n", site.address("s1"));
+    site.configure_with("s1", None, &(router + &site.virtual_storage("v", &nodes)));
+    site.supervisor("s1");
+    site.adopt("nginx", start_nginx(&site.path(""), port("g1"), port("nginx"))?);
+
     println!("{}; {LENGTH} bytes a message; each cell: calls a second, p50 and p99 in µs", machine());
     println!("| calls | callers | direct | nginx | router |\n|---|---|---|---|---|");
-    let targets = [("direct", ports[0]), ("nginx", nginx), ("router", router)];
+    let targets = [("direct", port("g1")), ("nginx", port("nginx")), ("router", port("s1"))];
     for (method, kind) in [("Get", "reads"), ("Put", "writes")] {
         for (callers, connections) in CALLERS {
             let mut found: BTreeMap<&str, (usize, Samples)> = BTreeMap::new();
@@ -85,23 +88,6 @@ async fn compare(program: &str, seconds: usize) -> Result<()> {
     Ok(())
 }
 
-fn serve(program: &str, folder: &Path, ports: [u16; 3], router: u16) -> Result<Process> {
-    let nodes: String = (1..)
-        .zip(ports)
-        .map(|(number, port)| {
-            format!("[[virtual_storage.node]]\nstorage = \"g{number}\"\naddress = \"tcp://127.0.0.1:{port}\"\n")
-        })
-        .collect();
-    let (file, socket) = (folder.join("quorate.toml"), folder.join("quorate.sock"));
-    let configuration = format!(
-        "name = \"s1\"\ndatabase.url = \"sqlite:{}\"\n[server]\nsocket = {socket:?}\n[router]\nlisten = \"127.0.0.1:{router}\"\n\
-         create = true\n[[virtual_storage]]\nname = \"v\"\n{nodes}",
-        folder.join("quorate.db").display()
-    );
-    fs::write(&file, configuration)?;
-    Ok(Process(Command::new(program).args(["serve", "--config"]).arg(file).stderr(Stdio::null()).spawn()?))
-}
-
 fn start_nginx(folder: &Path, node: u16, port: u16) -> Result<Process> {
     let file = folder.join("nginx.conf");
     let at = folder.display();
@@ -113,7 +99,7 @@ fn start_nginx(folder: &Path, node: u16, port: u16) -> Result<Process> {
          server {{ listen 127.0.0.1:{port} http2; location / {{ grpc_pass grpc://node; }} }} }}\n"
     );
     fs::write(&file, configuration)?;
-    Ok(Process(Command::new("nginx").arg("-p").arg(folder).arg("-c").arg(file).spawn()?))
+    Ok(Process::spawn(Command::new("nginx").arg("-p").arg(folder).arg("-c").arg(file)).stop_on_drop())
 }
 
 async fn connect(port: u16) -> Result<Channel> {

@@ -1,6 +1,6 @@
 //! Measures how costs grow, up to a million repositories and ten thousand nodes. Prints Markdown; with `--json` JSON.
 //!
-//! `cargo run --release -p quorate-benches --bin scale -- [--quick] [--json] [--only repositories|nodes|crowd|rest|synced]
+//! `cargo run --release -p quorate-benches -- scale [--quick] [--json] [--only repositories|nodes|crowd|rest|synced]
 //! [--database postgresql|sqlite]`
 
 use quorate::{rules::settings::Profile, testing::storage_node::StorageNode};
@@ -30,7 +30,7 @@ struct Options {
 impl Options {
     fn parse() -> Result<Options> {
         let mut options = Options { quick: false, json: false, only: None, databases: Kind::ALL.to_vec() };
-        let mut words = std::env::args().skip(1);
+        let mut words = crate::arguments();
         while let Some(word) = words.next() {
             match word.as_str() {
                 "--quick" => options.quick = true,
@@ -132,7 +132,7 @@ async fn tables(database: Kind, quick: bool) -> Result<Vec<Synced>> {
 async fn child<T: DeserializeOwned>(word: &str, order: &impl Serialize) -> Result<Option<T>> {
     let order = serde_json::to_string(order)?;
     let child = tokio::process::Command::new(std::env::current_exe()?)
-        .args([word, &order])
+        .args(["scale", word, &order])
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         // Not `output`, which would capture standard error.
@@ -158,8 +158,8 @@ async fn measure(options: &Options) -> Result<Report> {
             synced.extend(tables(database, options.quick).await?);
         }
     }
-    let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
-    let command = format!("cargo run --release -p quorate-benches --bin scale -- {command}").trim_end().to_owned();
+    let command = crate::arguments().collect::<Vec<_>>().join(" ");
+    let command = format!("cargo run --release -p quorate-benches -- scale {command}").trim_end().to_owned();
     Ok(Report { command, began, ended: machine(), repositories: costs, fleets: measured, tables: synced })
 }
 
@@ -233,11 +233,11 @@ fn say<T: Serialize>(measured: impl Future<Output = Result<T>>) -> Result<()> {
     Ok(())
 }
 
-fn main() -> Result<()> {
-    let words: Vec<String> = std::env::args().collect();
+pub(crate) fn main() -> Result<()> {
+    let words: Vec<String> = crate::arguments().collect();
     match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        [_, ONE_FLEET, order] => return say(fleet::measure(serde_json::from_str(order)?)),
-        [_, ONE_TABLE, order] => return say(replica_reads::measure(serde_json::from_str(order)?)),
+        [ONE_FLEET, order] => return say(fleet::measure(serde_json::from_str(order)?)),
+        [ONE_TABLE, order] => return say(replica_reads::measure(serde_json::from_str(order)?)),
         _ => {}
     }
     let options = Options::parse()?;

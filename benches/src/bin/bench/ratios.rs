@@ -1,6 +1,6 @@
 //! Measures the ratios that the design promises, in one run. Prints Markdown; with `--json` JSON.
 //!
-//! `cargo run --release -p quorate-benches --bin ratios -- [--quick] [--json] [--only lookup|election|round]`
+//! `cargo run --release -p quorate-benches -- ratios [--quick] [--json] [--only lookup|election|round]`
 
 use quorate::rules::{
     election::decide,
@@ -30,7 +30,7 @@ struct Options {
 impl Options {
     fn parse() -> Result<Options> {
         let mut options = Options { quick: false, json: false, only: None };
-        let mut words = std::env::args().skip(1);
+        let mut words = crate::arguments();
         while let Some(word) = words.next() {
             match word.as_str() {
                 "--quick" => options.quick = true,
@@ -180,8 +180,8 @@ async fn measure(options: &Options) -> Result<Report> {
             }
         }
     }
-    let command = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
-    let command = format!("cargo run --release -p quorate-benches --bin ratios -- {command}").trim_end().to_owned();
+    let command = crate::arguments().collect::<Vec<_>>().join(" ");
+    let command = format!("cargo run --release -p quorate-benches -- ratios {command}").trim_end().to_owned();
     Ok(Report { command, began, ended: machine(), lookups, elections, rounds: costs })
 }
 
@@ -256,7 +256,7 @@ fn print(report: &Report) {
     }
 }
 
-fn main() -> Result<()> {
+pub(crate) fn main() -> Result<()> {
     let options = Options::parse()?;
     let report = actix_rt::System::new().block_on(measure(&options))?;
     if options.json {

@@ -1,5 +1,5 @@
 //! How many writes a second can be acknowledged?
-//! `cargo run --release -p quorate-benches --bin acknowledge -- target/release/quorate [SECONDS]`
+//! `cargo run --release -p quorate-benches -- acknowledge target/release/quorate [SECONDS]`
 //!
 //! PostgreSQL with fsync, three replicas for each repository. Callers acknowledge without pause, in Rust and over HTTP. The reference
 //! commits a changed row of a small table with as many sessions.
@@ -16,10 +16,11 @@ use quorate::{
 use quorate_benches::{
     Result,
     database::{BenchDatabase, Kind},
+    idle_nodes::{Node, virtual_storage},
     postgres,
     sample::{Samples, machine},
-    served::{Node, Served, configuration},
 };
+use quorate_test_rig::{Site, http::Client, use_binary};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
@@ -33,8 +34,8 @@ const REPOSITORIES: usize = 1_000;
 const SCENES: [(usize, usize); 4] = [(1, 1), (1, 64), (REPOSITORIES, 1), (REPOSITORIES, 64)];
 
 #[actix_rt::main]
-async fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+pub(crate) async fn main() -> Result<()> {
+    let arguments: Vec<String> = crate::arguments().collect();
     let (program, seconds) = match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [program] => (Path::new(*program), 5),
         [program, seconds] => (Path::new(*program), seconds.parse()?),
@@ -46,8 +47,12 @@ async fn main() -> Result<()> {
     ground.sql("CREATE TABLE plain (id bigint PRIMARY KEY, n bigint)").await?;
     ground.sql(&format!("INSERT INTO plain SELECT i, 0 FROM generate_series(1, {REPOSITORIES}) i")).await?;
     let nodes = (0..NODES).map(|_| Node::start()).collect::<Result<Vec<_>>>()?;
-    let supervisor = Supervisor::start(Config::from_toml(&configuration("inside", ground.url(), &nodes))?).await?;
-    let served = Served::start(program, ground.url(), &nodes).await?;
+    use_binary(program);
+    let site = Site::new();
+    site.configure_with("s1", Some(ground.url()), &virtual_storage(&site, &nodes));
+    site.supervisor("s1");
+    let inside = format!("name = 'inside'\ndatabase.url = {:?}\n{}", ground.url(), virtual_storage(&site, &nodes));
+    let supervisor = Supervisor::start(Config::from_toml(&inside)?).await?;
     let mut primaries = Vec::new();
     for number in 1..=REPOSITORIES {
         let path = RelativePath::new(format!("@hashed/{number}"))?;
@@ -59,7 +64,7 @@ async fn main() -> Result<()> {
         let primaries = &primaries[..repositories];
         let reference = reference(&ground, repositories, callers, lasting).await?;
         let rust = rust(&supervisor, primaries, callers, lasting).await?;
-        let http = http(&served, primaries, callers, lasting).await?;
+        let http = http(&site, primaries, callers, lasting).await?;
         println!("| {repositories} | {callers} | {reference} | {rust} | {http} |");
     }
     supervisor.stop().await;
@@ -112,8 +117,8 @@ async fn rust(at: &Supervisor, primaries: &[Primary], callers: usize, lasting: D
     cell(join_all((0..callers).map(write)).await, lasting)
 }
 
-async fn http(served: &Served, primaries: &[Primary], callers: usize, lasting: Duration) -> Result<String> {
-    let mut client = served.client().await?;
+async fn http(site: &Site, primaries: &[Primary], callers: usize, lasting: Duration) -> Result<String> {
+    let mut client = Client::connect(&site.socket("s1")).await?;
     let mut bodies = Vec::new();
     for primary in primaries {
         let path = format!("/api/v1/primary?path={}", primary.relative_path);
@@ -122,7 +127,7 @@ async fn http(served: &Served, primaries: &[Primary], callers: usize, lasting: D
     }
     let until = Instant::now() + lasting;
     let write = async |caller| {
-        let (mut client, mut samples, mut turn) = (served.client().await?, Samples::default(), 0);
+        let (mut client, mut samples, mut turn) = (Client::connect(&site.socket("s1")).await?, Samples::default(), 0);
         while Instant::now() < until {
             let body = &bodies[next(caller, turn, callers, bodies.len())];
             let (status, answer) = samples.time(client.ask("POST", "/api/v1/acknowledge", body)).await?;

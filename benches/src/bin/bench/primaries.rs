@@ -1,6 +1,6 @@
 //! Measures lookups of cached primaries. Prints Markdown; with `--json` JSON.
 //!
-//! `cargo run --release -p quorate-benches --bin primaries -- [--json] [ENTRIES...]`; default 100000 and 1000000.
+//! `cargo run --release -p quorate-benches -- primaries [--json] [ENTRIES...]`; default 100000 and 1000000.
 
 use quorate_benches::{
     Result,
@@ -10,9 +10,9 @@ use quorate_benches::{
 /// Number of lookups of each kind.
 const SAMPLES: usize = 1_000_000;
 
-fn main() -> Result<()> {
+pub(crate) fn main() -> Result<()> {
     let (mut json, mut sizes) = (false, Vec::new());
-    for word in std::env::args().skip(1) {
+    for word in crate::arguments() {
         match word.parse() {
             Ok(size) => sizes.push(size),
             Err(_) if word == "--json" => json = true,

@@ -1,14 +1,12 @@
-//! Does a busy API delay a failover? `cargo run -p quorate-benches --bin api_load -- target/debug/quorate [TRIALS]`
+//! Does a busy API delay a failover? `cargo run -p quorate-benches -- api_load target/debug/quorate [TRIALS]`
 //!
 //! Starts `quorate dev`, then kills the primary again and again: half of the times at rest, half while 32 clients ask the
 //! first supervisor for lists without pause. Both halves alternate, so that a slow hour affects both. A failover ends with
 //! the first write that another primary acknowledged.
 
+use quorate_benches::Result;
+use quorate_test_rig::{Cluster, http, use_binary};
 use std::{
-    error::Error,
-    io::{BufRead, BufReader, Read, Write},
-    net::TcpStream,
-    process::{Command, Stdio},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -18,28 +16,16 @@ use std::{
 };
 
 const CLIENTS: usize = 32;
-const PORT: &str = "18470";
 const LISTS: [&str; 4] =
     ["repositories?limit=1000", "nodes", "history?path=group/busy.git", "explain?path=group/busy.git"];
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let mut arguments = std::env::args().skip(1);
+pub(crate) fn main() -> Result<()> {
+    let mut arguments = crate::arguments();
     let program = arguments.next().ok_or("the path of the program `quorate` is missing")?;
     let trials: usize = arguments.next().map_or(Ok(20), |trials| trials.parse())?;
-    let child = Command::new(&program).args(["dev", "--port", PORT]).stdout(Stdio::piped()).spawn()?;
-    let mut cluster = quorate_benches::process::Process(child);
-    let mut lines = BufReader::new(cluster.0.stdout.take().ok_or("no output")?).lines();
-    let socket = loop {
-        let line = lines.next().ok_or("the cluster did not start")??;
-        if let Some((_, socket)) = line.split_once("QUORATE_SERVER=") {
-            break socket.to_owned();
-        }
-    };
-    thread::spawn(move || lines.for_each(drop));
-    let run = |arguments: &[&str]| -> Result<String, Box<dyn Error>> {
-        let done = Command::new(&program).args(arguments).env("QUORATE_SERVER", &socket).output()?;
-        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
-    };
+    use_binary(program);
+    let cluster = Cluster::launch(&[], &[]);
+    let api = ("127.0.0.1", cluster.port);
     let (busy, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     for client in 0..CLIENTS {
         let (busy, asked) = (Arc::clone(&busy), Arc::clone(&asked));
@@ -48,7 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 while !busy.load(Ordering::Relaxed) {
                     thread::park_timeout(Duration::from_millis(5));
                 }
-                if get(list).is_ok() {
+                if http::get(api, &format!("/api/v1/{list}")).is_ok() {
                     asked.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -58,9 +44,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     while times[1].len() < trials {
         let is_busy = times[1].len() < times[0].len();
         busy.store(is_busy, Ordering::Relaxed);
-        let primary = run(&["primary", "group/busy.git"])?;
+        let primary = cluster.ask(&["primary", "group/busy.git"]).1;
         let Some(primary) = primary.split(' ').next().filter(|name| name.starts_with('g')) else { continue };
-        let said = run(&["dev", "kill", primary])?;
+        let said = cluster.run(&["dev", "kill", primary]).1;
         let took =
             said.split_once("is primary after ").and_then(|(_, rest)| rest.split(' ').next()?.parse::<u64>().ok());
         busy.store(false, Ordering::Relaxed);
@@ -68,7 +54,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             return Err(format!("unexpected: {said}").into());
         }
         times[usize::from(is_busy)].extend(took);
-        run(&["dev", "restart", primary])?;
+        cluster.run(&["dev", "restart", primary]);
         // Its election penalty keeps it from being chosen for some seconds, which is no part of this.
     }
     let [rest, load] = times.map(|mut times| {
@@ -86,11 +72,4 @@ fn main() -> Result<(), Box<dyn Error>> {
         load.1 * 100 / rest.1 % 100
     );
     Ok(())
-}
-
-fn get(list: &str) -> std::io::Result<()> {
-    let mut stream = TcpStream::connect(format!("127.0.0.1:{PORT}"))?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-    write!(stream, "GET /api/v1/{list} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    stream.read_to_end(&mut Vec::new()).map(drop)
 }

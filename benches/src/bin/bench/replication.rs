@@ -1,13 +1,13 @@
 //! Measures how long a returned node takes to catch up, and the effect on lookups. Prints Markdown.
 //!
-//! `cargo run --release -p quorate-benches --bin replication -- [--repositories N]`
+//! `cargo run --release -p quorate-benches -- replication [--repositories N]`
 
 use quorate_benches::{Result, database::Kind, replication};
 use std::time::Duration;
 
 #[actix_rt::main]
-async fn main() -> Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+pub(crate) async fn main() -> Result<()> {
+    let words: Vec<String> = crate::arguments().collect();
     let repositories = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => 10_000,
         ["--repositories", number] => number.parse()?,

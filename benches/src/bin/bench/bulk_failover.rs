@@ -1,6 +1,6 @@
 //! Measures a node's death: the time until it is primary of no repository, and the effect on lookups. Prints Markdown.
 //!
-//! `cargo run --release -p quorate-benches --bin bulk_failover -- [--led N] [--all] [--batch N] [--pause MS] [--lookups N] [--drain]`
+//! `cargo run --release -p quorate-benches -- bulk_failover [--led N] [--all] [--batch N] [--pause MS] [--lookups N] [--drain]`
 //!
 //! With `--drain` the node is first drained in a cluster of its own, and the time printed.
 
@@ -16,7 +16,7 @@ fn order() -> Result<bulk_failover::Order> {
         lookups: 10_000,
         tasks: 8,
     };
-    let mut words = std::env::args().skip(1);
+    let mut words = crate::arguments();
     let mut all = false;
     while let Some(word) = words.next() {
         let mut number = || -> Result<u64> { Ok(words.next().ok_or("a number is missing")?.parse()?) };
@@ -38,14 +38,14 @@ fn order() -> Result<bulk_failover::Order> {
 }
 
 #[actix_rt::main]
-async fn main() -> Result<()> {
-    let words = std::env::args().skip(1).collect::<Vec<_>>().join(" ");
+pub(crate) async fn main() -> Result<()> {
+    let words = crate::arguments().collect::<Vec<_>>().join(" ");
     if words.split(' ').any(|word| word == "--drain") {
         let (moved, took) = bulk_failover::drain(order()?).await?;
         println!("drained: {moved} primaries moved in {took} ms");
     }
     let run = bulk_failover::run(order()?).await?;
-    println!("`cargo run --release -p quorate-benches --bin bulk_failover -- {words}`");
+    println!("`cargo run --release -p quorate-benches -- bulk_failover {words}`");
     println!(
         "| led / all | batch, pause | noticed | all moved | by each | shares | lookups p50 / p99 µs | longest | wrong | load |"
     );

@@ -1,13 +1,13 @@
 //! Measures plans for a million repositories on 100 nodes, and the rebuild of a dead node. Prints Markdown.
 //!
-//! `cargo run --release -p quorate-benches --bin placement -- [plan] [SQLite] [PostgreSQL]`; all without any.
+//! `cargo run --release -p quorate-benches -- placement [plan] [SQLite] [PostgreSQL]`; all without any.
 
 use quorate_benches::{Result, database::Kind, placement, replication::Order};
 use std::time::Duration;
 
 #[actix_rt::main]
-async fn main() -> Result<()> {
-    let parts: Vec<String> = std::env::args().skip(1).collect();
+pub(crate) async fn main() -> Result<()> {
+    let parts: Vec<String> = crate::arguments().collect();
     let is_wanted = |part: &str| parts.is_empty() || parts.iter().any(|wanted| wanted.eq_ignore_ascii_case(part));
     if is_wanted("plan") {
         println!("| change | moves | planned in | peak memory |\n|---|---|---|---|");

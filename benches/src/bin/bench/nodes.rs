@@ -1,4 +1,4 @@
-//! What does a node library cost? `cargo run --release -p quorate-benches --bin nodes -- COMMAND...`
+//! What does a node library cost? `cargo run --release -p quorate-benches -- nodes COMMAND...`
 //!
 //! `COMMAND` starts the example for blobs in any language, as `target/release/blobs`. Measures writes to one node, and to three
 //! that forward them to each other, all on this machine. Before that it measures a server in Rust with the same store and no library.
@@ -6,7 +6,6 @@
 use futures_util::future::join_all;
 use quorate_benches::{
     Result,
-    process::{Process, free_port},
     sample::{Samples, machine},
 };
 use quorate_blobs::proto::{
@@ -15,9 +14,10 @@ use quorate_blobs::proto::{
     blobs_server::{Blobs, BlobsServer},
 };
 use quorate_blobs::store;
+use quorate_test_rig::{Process, Site};
 use std::{
     path::Path,
-    process::{Command, Stdio},
+    process::Command,
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
@@ -30,8 +30,8 @@ const LENGTH: usize = 1_024;
 const LASTING: Duration = Duration::from_secs(5);
 const READY_WITHIN: Duration = Duration::from_secs(10);
 
-fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+pub(crate) fn main() -> Result<()> {
+    let arguments: Vec<String> = crate::arguments().collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [] => Err("usage: nodes COMMAND...".into()),
@@ -44,7 +44,7 @@ async fn compare(command: &[&str]) -> Result<()> {
     println!("{}; {LENGTH} bytes a write; writes a second, p50 and p99 in µs", machine());
     println!("| callers | without the library | one node | three nodes |\n|---|---|---|---|");
     let own = std::env::current_exe()?;
-    let plain = [own.to_str().ok_or("the path of this program is not UTF-8")?, "plain"];
+    let plain = [own.to_str().ok_or("the path of this program is not UTF-8")?, "nodes", "plain"];
     for callers in [1, 64] {
         let mut cells = Vec::new();
         for (command, nodes) in [(&plain[..], 1), (command, 1), (command, 3)] {
@@ -58,15 +58,19 @@ async fn compare(command: &[&str]) -> Result<()> {
 /// Starts the nodes, and writes for a while. Each caller has a repository of its own.
 async fn measure(command: &[&str], nodes: usize, callers: usize) -> Result<String> {
     let [program, arguments @ ..] = command else { return Err("the command is empty".into()) };
-    let folder = tempfile::tempdir()?;
-    let (mut processes, mut addresses) = (Vec::new(), Vec::new());
+    let site = Site::new();
+    let mut addresses = Vec::new();
     for number in 1..=nodes {
-        let (name, port) = (format!("g{number}"), free_port()?);
-        let (address, data) = (format!("127.0.0.1:{port}"), folder.path().join(&name));
+        let name = format!("g{number}");
+        let address = site.address(&name).to_string();
+        let data = site.path(&name);
         std::fs::create_dir(&data)?;
         let mut node = Command::new(program);
-        node.args(arguments).args(["--name", &name, "--listen", &address, "--data"]).arg(data).stderr(Stdio::null());
-        processes.push(Process(node.spawn()?));
+        node.args(arguments)
+            .args(["--name", &name, "--listen", &address, "--data"])
+            .arg(data)
+            .stderr(site.log_file(&name));
+        site.adopt(&name, Process::spawn(&mut node).stop_on_drop());
         addresses.push((name, address));
     }
     let mut channels = Vec::new();

@@ -1,5 +1,5 @@
 //! How fast are the answers for operators, with many repositories, while a node dies?
-//! `cargo run --release -p quorate-benches --bin operators -- target/release/quorate [REPOSITORIES]`; default 1000000.
+//! `cargo run --release -p quorate-benches -- operators target/release/quorate [REPOSITORIES]`; default 1000000.
 //!
 //! PostgreSQL, 30 nodes, one supervisor. Every question is asked without pause by a client of its own: before the death of a node,
 //! and from it on. Milliseconds, median / 99 of 100 / longest.
@@ -9,9 +9,10 @@ use quorate::rules::settings::Profile;
 use quorate_benches::{
     Result,
     database::{BenchDatabase, Kind},
+    idle_nodes::{Node, virtual_storage},
     sample::machine,
-    served::{Node, Served},
 };
+use quorate_test_rig::{Site, http::Client, use_binary};
 use std::{
     path::Path,
     time::{Duration, Instant},
@@ -39,8 +40,8 @@ const QUESTIONS: [(&str, &str); 10] = [
 ];
 
 #[actix_rt::main]
-async fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+pub(crate) async fn main() -> Result<()> {
+    let arguments: Vec<String> = crate::arguments().collect();
     let (program, repositories) = match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [program] => (Path::new(*program), 1_000_000),
         [program, repositories] => (Path::new(*program), repositories.parse()?),
@@ -49,10 +50,13 @@ async fn main() -> Result<()> {
     let ground = BenchDatabase::new(Kind::PostgreSQL, Profile::Default).await?;
     ground.fill(NODES, repositories, &format!("'g' || ((i - 1) % {NODES} + 1)")).await?;
     let mut nodes = (0..NODES).map(|_| Node::start()).collect::<Result<Vec<_>>>()?;
-    let served = Served::start(program, ground.url(), &nodes).await?;
-    let before = served.memory()?;
+    use_binary(program);
+    let site = Site::new();
+    site.configure_with("s1", Some(ground.url()), &virtual_storage(&site, &nodes));
+    site.supervisor("s1");
+    let before = memory(&site)?;
     let began = Instant::now();
-    let mut client = served.client().await?;
+    let mut client = Client::connect(&site.socket("s1")).await?;
     while client.ask("GET", "/api/v1/repositories?state=at_risk", "").await?.0 != 200
         || !String::from_utf8_lossy(&client.ask("GET", "/api/v1/status", "").await?.1).contains("\"total\":")
     {
@@ -62,30 +66,42 @@ async fn main() -> Result<()> {
     println!(
         "Counted for the first time after {:.1} s. Memory: {before} MiB before, {} MiB after.\n",
         began.elapsed().as_secs_f64(),
-        served.memory()?
+        memory(&site)?
     );
-    let at_rest = ask_all(&served).await?;
+    let at_rest = ask_all(&site).await?;
     nodes.pop();
-    let failing = ask_all(&served).await?;
+    let failing = ask_all(&site).await?;
     println!("| question | at rest | one node dies |\n|---|---|---|");
     for ((name, _), (rest, dying)) in QUESTIONS.iter().zip(at_rest.iter().zip(&failing)) {
         println!("| {name} | {rest} | {dying} |");
     }
-    println!("\nMemory at the end: {} MiB.", served.memory()?);
+    println!("\nMemory at the end: {} MiB.", memory(&site)?);
     let list: String = (0..IMPORTED).map(|number| format!("imported/{number}.git\n")).collect();
+    std::fs::write(site.path("list"), list)?;
     let began = Instant::now();
     let replicas = ["--replica", "g1", "--replica", "g2", "--replica", "g3"];
-    let arguments = [["repo", "import", "-", "--yes"].as_slice(), &replicas].concat();
-    print!("{}", served.run(program, &arguments, list.as_bytes())?);
+    let arguments = [["repo", "import", "list", "--yes"].as_slice(), &replicas].concat();
+    let (code, said, errors) = site.run("s1", &arguments);
+    if code != 0 {
+        return Err(errors.into());
+    }
+    print!("{said}");
     println!("{:.0} a second.", IMPORTED as f64 / began.elapsed().as_secs_f64());
     Ok(())
 }
 
+/// The resident memory of the supervisor, in MiB.
+fn memory(site: &Site) -> Result<u64> {
+    let status = site.proc_file("s1", "status");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
+    Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? / 1_024)
+}
+
 /// Asks all questions for a while, each on a connection of its own.
-async fn ask_all(served: &Served) -> Result<Vec<String>> {
+async fn ask_all(site: &Site) -> Result<Vec<String>> {
     let until = Instant::now() + LASTING;
     let asked = QUESTIONS.iter().map(async |(name, path)| {
-        let (mut client, mut times) = (served.client().await?, Vec::new());
+        let (mut client, mut times) = (Client::connect(&site.socket("s1")).await?, Vec::new());
         while Instant::now() < until {
             let began = Instant::now();
             let (status, answer) = client.ask("GET", path, "").await?;
