@@ -36,19 +36,28 @@ pub(super) enum Failure {
 /// Tracks how long another process has held the lock, as far as this store has noticed.
 #[derive(Debug)]
 pub(super) struct LockWatch {
-    since: Mutex<Option<Instant>>,
+    held: Mutex<Option<Held>>,
     /// The database's file.
     file: String,
 }
 
+/// A lock that a statement has waited for in vain.
+#[derive(Debug, Clone, Copy)]
+struct Held {
+    /// The first time that one did.
+    since: Instant,
+    /// The process that had the lock the last time, if the system reports it.
+    holder: Option<u32>,
+}
+
 impl LockWatch {
     pub(super) fn of(file: &str) -> LockWatch {
-        LockWatch { since: Mutex::default(), file: file.to_owned() }
+        LockWatch { held: Mutex::default(), file: file.to_owned() }
     }
 
     /// Records that a write got the lock.
     pub(super) fn clear(&self) {
-        *self.since.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Converts a failure. For a lock, the error says how long it has been held.
@@ -60,7 +69,7 @@ impl LockWatch {
             Failure::Open(error) => (open_kind(&error), Box::new(error)),
         };
         if kind == StoreErrorKind::Locked {
-            return self.locked(op, source);
+            return self.locked(op, self.record(filesystem::writer_of(&self.file)), source);
         }
         let names_file = matches!(
             kind,
@@ -73,27 +82,25 @@ impl LockWatch {
         if names_file { error.at(&self.file) } else { error }
     }
 
-    /// The error when no connection became free in time.
+    /// The error when no connection became free in time. It is made on the event loop, so it must not ask the system for the holder.
     pub(super) fn report_busy(&self, op: StoreOp, error: impl Error + Send + Sync + 'static) -> StoreError {
-        let somebody_holds_it = self.since.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-        if somebody_holds_it {
-            return self.locked(op, Box::new(error));
+        let held = *self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        match held {
+            Some(held) => self.locked(op, held, Box::new(error)),
+            None => StoreError::with_source(op, StoreErrorKind::Timeout, error),
         }
-        StoreError::with_source(op, StoreErrorKind::Timeout, error)
     }
 
-    fn locked(&self, op: StoreOp, cause: Box<dyn Error + Send + Sync>) -> StoreError {
-        let since = *self.since.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now);
-        StoreError::with_source(
-            op,
-            StoreErrorKind::Locked,
-            LockedSince {
-                seen_for: since.elapsed(),
-                holder: filesystem::writer_of(&self.file),
-                file: self.file.clone(),
-                cause,
-            },
-        )
+    /// Records that a statement has waited for the lock in vain.
+    fn record(&self, holder: Option<u32>) -> Held {
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = held.map_or_else(Instant::now, |held| held.since);
+        *held.insert(Held { since, holder })
+    }
+
+    fn locked(&self, op: StoreOp, held: Held, cause: Box<dyn Error + Send + Sync>) -> StoreError {
+        let cause = LockedSince { seen_for: held.since.elapsed(), holder: held.holder, file: self.file.clone(), cause };
+        StoreError::with_source(op, StoreErrorKind::Locked, cause)
     }
 }
 
@@ -164,6 +171,14 @@ fn kind_of_text(text: &str) -> StoreErrorKind {
 mod tests {
     use super::*;
     use diesel::{Connection, SqliteConnection, connection::SimpleConnection};
+
+    #[test]
+    fn a_write_that_gets_no_turn_names_the_last_holder_without_asking_the_system() {
+        let watch = LockWatch::of("missing.db");
+        watch.record(Some(4711));
+        let error = watch.report_busy(StoreOp::PrimaryCas, std::fmt::Error);
+        assert!(error.cause().unwrap().to_string().contains("by process 4711"), "{error:?}");
+    }
 
     fn text(result: diesel::QueryResult<()>) -> StoreErrorKind {
         statement_kind(&result.unwrap_err())
