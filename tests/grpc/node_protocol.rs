@@ -82,7 +82,7 @@ impl World {
     /// `applied`: the storages that have the write.
     async fn with(nodes: &[(&str, String)], applied: &[&str], options: ReplicationOptions) -> World {
         let store = Arc::new(MemoryStore::default());
-        let mut config = Config::new(Profile::Lan, "sqlite:unused");
+        let mut config = Config::new(Profile::Default, "sqlite:unused");
         config.name = Some("s1".parse().unwrap());
         config.virtual_storages = cluster::at(nodes.iter().cloned());
         let transport = GrpcTransport::new(DialOptions::default()).unwrap();

@@ -7,7 +7,7 @@ use quorate::{
         grpc::{GrpcTransport, NodeChannel},
     },
 };
-pub(crate) use quorate_test_support::ports::reserve as loopback;
+pub(crate) use quorate_test_support::ports::address as loopback;
 use std::{future::Future, net::SocketAddr, path::Path, time::Duration};
 use tokio::{
     net::{TcpListener, UnixListener},

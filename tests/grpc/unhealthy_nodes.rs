@@ -1,5 +1,6 @@
 //! Calls in progress end when their node is voted down.
 
+use crate::health_streams::LIMIT;
 use crate::nodes::{TIMEOUT, check, open};
 use quorate::{
     Config, Supervisor,
@@ -20,14 +21,11 @@ use quorate::{
     },
     transport::grpc::NodeChannel,
 };
-use std::time::Duration;
+use quorate_test_support::clock;
 use tonic::{Code, Status, Streaming};
 use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus, health_client::HealthClient,
 };
-
-/// The calls end within a second after the verdict.
-const PROMPTLY: Duration = Duration::from_secs(1);
 
 fn request() -> HealthCheckRequest {
     HealthCheckRequest { service: String::new() }
@@ -78,27 +76,28 @@ async fn calls_to_a_node_that_shuts_down_may_finish_until_it_stops_answering() {
 async fn calls_to_a_frozen_node_end(strategy: ElectionStrategy) {
     let storages = [StorageNode::start(), StorageNode::start(), StorageNode::start()];
     let folder = tempfile::tempdir().unwrap();
-    let mut config = Config::new(Profile::Lan, format!("sqlite:{}", folder.path().join("q.db").display()));
+    let mut config = Config::new(Profile::Default, format!("sqlite:{}", folder.path().join("q.db").display()));
     config.name = Some("s1".parse().unwrap());
     config.failover.election_strategy = strategy;
     config.virtual_storages =
         cluster::at(storages.iter().enumerate().map(|(n, node)| (format!("g{n}"), node.address())));
     let supervisor = Supervisor::start(config).await.unwrap();
     let node = supervisor.node(&NodeId::new("v".parse().unwrap(), "g0".parse().unwrap())).unwrap();
-    wait::until("the node is up", TIMEOUT, || node.is_healthy()).await;
+    let is = |verdict| match strategy {
+        ElectionStrategy::Local => node.is_healthy() == (verdict == Verdict::Healthy),
+        _ => supervisor.health_consensus().is_some_and(|known| known.verdict(node.node()) == verdict),
+    };
+    // The verdict, not only this supervisor's opinion: calls end when it changes.
+    wait::until("the node is up", LIMIT, || is(Verdict::Healthy)).await;
 
     let mut ends = stream(node.connection()).await;
     let mut survives = stream(node.connection().surviving()).await;
     storages[0].freeze();
     let channel = node.connection();
     let unary = tokio::spawn(async move { HealthClient::new(channel).check(request()).await });
-    let is_down = || match strategy {
-        ElectionStrategy::Local => !node.is_healthy(),
-        _ => supervisor.health_consensus().is_some_and(|known| known.verdict(node.node()) == Verdict::Unhealthy),
-    };
-    wait::until("the node is voted down", Duration::from_secs(10), is_down).await;
-    assert_ended(wait::within("the unary call ends", PROMPTLY, unary).await.unwrap());
-    assert_ended(wait::within("the stream ends", PROMPTLY, ends.message()).await);
+    wait::until("the node is voted down", LIMIT, || is(Verdict::Unhealthy)).await;
+    assert_ended(clock::at_once(unary).await.unwrap());
+    assert_ended(clock::at_once(ends.message()).await);
 
     storages[0].thaw();
     storages[0].reports(Health::NotServing);

@@ -5,6 +5,7 @@ use futures_util::FutureExt as _;
 use http::{HeaderValue, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate::transport::grpc::metadata_budget::size;
+use quorate_test_support::clock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tonic::Status;
 use tower::ServiceExt as _;
@@ -83,8 +84,8 @@ async fn metadata_reaches_the_service_only_within_the_limits_of_its_library() {
 
 #[tokio::test]
 async fn a_limit_between_8_and_16_kib_refuses_only_what_exceeds_it() {
-    assert_limits(|headers| size(headers) <= 12 << 10, &[(1, 13_000, false), (1, 9_000, true), (1, 11_500, true)])
-        .await;
+    let calls = [(1, 13_000, false), (1, 9_000, true), (1, 11_500, true)];
+    clock::at_once(assert_limits(|headers| size(headers) <= 12 << 10, &calls)).await;
 }
 
 #[tokio::test]
@@ -95,5 +96,5 @@ async fn a_size_that_the_library_refuses_now_and_then_is_refused() {
         8_192..10_000 => !CALLS.fetch_add(1, Relaxed).is_multiple_of(20),
         _ => false,
     };
-    assert_limits(accepts, &[(1, 9_000, false)]).await;
+    clock::at_once(assert_limits(accepts, &[(1, 9_000, false)])).await;
 }

@@ -108,7 +108,7 @@ async fn the_connect_timeout_limits_a_handshake() {
 
 #[tokio::test]
 async fn a_closed_port_is_reported_as_refused_with_a_handshaker_too() {
-    let link = dial(ports::reserve(), called_back(42));
+    let link = dial(ports::address(), called_back(42));
     let evidence = link.probe.check(Via::Kept, LONG).await;
     assert_eq!(evidence, Evidence::Hard(quorate::rules::health::evidence::Hard::Refused));
 }

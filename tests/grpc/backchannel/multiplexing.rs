@@ -19,7 +19,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 /// One virtual storage with two storages at one address.
 fn two_at(address: SocketAddr, folder: &tempfile::TempDir) -> Config {
-    let mut config = Config::new(Profile::Lan, format!("sqlite:{}", folder.path().join("q.db").display()));
+    let mut config = Config::new(Profile::Default, format!("sqlite:{}", folder.path().join("q.db").display()));
     config.name = Some("s1".parse().unwrap());
     config.virtual_storages = cluster::at(["g1", "g2"].map(|name| (name, format!("tcp://{address}"))));
     config

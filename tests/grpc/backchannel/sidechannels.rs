@@ -27,12 +27,18 @@ fn bytes(seed: u32) -> Vec<u8> {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         state.to_be_bytes()[0]
     };
-    (0..TEN_MEGABYTES).map(|_| next()).collect()
+    // A prime, so that frames that are swapped or repeated differ.
+    const PERIOD: usize = 65_521;
+    let block: Vec<u8> = (0..PERIOD).map(|_| next()).collect();
+    let mut bytes = block.repeat(TEN_MEGABYTES.div_ceil(PERIOD));
+    bytes.truncate(TEN_MEGABYTES);
+    bytes
 }
 
-/// FNV-1a, reduced to a positive status.
+/// SHA-256, reduced to a positive status.
 fn checksum(bytes: &[u8]) -> i32 {
-    let sum = bytes.iter().fold(0x811c_9dc5_u32, |sum, byte| (sum ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
+    let sum = u32::from_be_bytes(*digest.as_ref().first_chunk().unwrap());
     i32::try_from(sum >> 1).unwrap()
 }
 

@@ -33,7 +33,7 @@ async fn a_replica_that_hangs_is_reported_as_missed_at_the_deadline() {
     // Accepts connections and never answers.
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = silent.local_addr().map(|address| (silent, address)).unwrap();
-    let free = ports::reserve();
+    let free = ports::address();
     let node = start(Commit::Checks, false, |layer| layer).await;
     let replicas = [
         (storage("gone"), connect(free)),

@@ -14,3 +14,10 @@ pub fn slow_probes(config: &mut Config, timeout: Duration) {
 pub fn stalls(config: &mut Config, limit: Duration) {
     config.health.stall_limit = limit;
 }
+
+/// Lengthens the life of votes and registrations, so that a late heartbeat does not end them.
+pub fn late_votes(config: &mut Config, ttl: Duration) {
+    config.settings.voter_ttl = ttl;
+    config.settings.vote_ttl = ttl;
+    config.settings.decision_ttl = ttl / 3;
+}

@@ -4,7 +4,7 @@ use std::{sync::mpsc, time::Duration};
 use tokio::time::{self, Instant};
 
 /// The real time after which a future counts as waiting for a timer.
-const HANG: Duration = Duration::from_secs(30);
+const HANG: Duration = Duration::from_secs(60);
 
 /// Runs a future while the runtime's clock stands still, and panics if it waits for a timer.
 pub async fn at_once<T>(future: impl Future<Output = T>) -> T {

@@ -3,7 +3,6 @@
 pub mod allowances;
 pub mod clock;
 pub mod histories;
-pub mod ports;
 pub mod restored;
 pub mod schema;
 pub mod sqlite;
@@ -11,6 +10,7 @@ pub mod subscriber;
 pub mod synced;
 pub mod votes;
 
+pub use quorate_test_rig::ports;
 use tokio::runtime::Runtime;
 
 /// The directory of the workspace.

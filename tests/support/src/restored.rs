@@ -61,9 +61,7 @@ pub async fn start(name: &str, nodes: &[Node], store: Arc<dyn Store>) -> Supervi
     let mut config = Config::new(Profile::Lan, "sqlite:unused");
     config.name = Some(name.parse().unwrap());
     config.virtual_storages = cluster::at(nodes.iter().map(|node| (node.storage.as_str(), node.server.address())));
-    // Far longer than any delay on a busy machine, so that no vote expires.
-    (config.settings.voter_ttl, config.settings.vote_ttl) = (LIMIT, LIMIT);
-    config.settings.decision_ttl = LIMIT / 3;
+    allowances::late_votes(&mut config, LIMIT);
     allowances::slow_probes(&mut config, Duration::from_secs(2));
     allowances::stalls(&mut config, LIMIT / 4);
     let transport = GrpcTransport::new(DialOptions::default()).unwrap();

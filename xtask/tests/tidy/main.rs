@@ -394,8 +394,10 @@ fn walk(root: &Path, folder: &str, files: &mut BTreeMap<String, String>) {
     let Ok(entries) = fs::read_dir(root.join(folder)) else { return };
     for entry in entries.map(Result::unwrap) {
         let path = format!("{folder}/{}", entry.file_name().to_string_lossy());
-        // Skips planted violations, and data stored by earlier releases.
-        let is_left = ["xtask/tests/tidy/planted", "tests/stored"].contains(&path.as_str());
+        // Skips planted violations, the data of earlier releases, and generated lists.
+        let is_left =
+            ["xtask/tests/tidy/planted", "tests/stored", "tests/public_api/current", "tests/public_api/src/released"]
+                .contains(&path.as_str());
         if entry.file_type().unwrap().is_dir() && !is_left {
             walk(root, &path, files);
         } else if path.ends_with(".rs") || path.ends_with(".sql") {

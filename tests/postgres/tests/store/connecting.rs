@@ -16,7 +16,7 @@ async fn kind(url: &str, options: PostgresOptions) -> StoreErrorKind {
 async fn every_connection_error_has_its_kind() {
     let options = PostgresOptions::default;
     let good = cluster().database(true).await;
-    let closed = format!("postgres://u:hunter2@{}/d", ports::reserve());
+    let closed = format!("postgres://u:hunter2@{}/d", ports::address());
     assert_eq!(kind(&closed, options()).await, StoreErrorKind::Unreachable);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = format!("postgres://u:hunter2@127.0.0.1:{}/d", silent.local_addr().unwrap().port());
@@ -58,7 +58,7 @@ async fn the_text_of_a_connection_error_contains_server_and_cause() {
         let error = PostgresStore::connect(url, PostgresOptions::default()).await.expect_err("must fail");
         quorate::Error::from(error).to_string()
     };
-    let port = ports::reserve().port();
+    let port = ports::address().port();
     let closed = text(&format!("postgres://u:hunter2@127.0.0.1:{port}/d")).await;
     let server = format!("the store is unavailable: connect: the database cannot be reached: 127.0.0.1:{port}: ");
     assert!(closed.starts_with(&server) && closed.contains("Connection refused"), "{closed}");
@@ -145,7 +145,7 @@ async fn errors_name_missing_and_unknown_migrations() {
 #[tokio::test]
 async fn migrations_use_the_address_that_keeps_a_session() {
     let url = cluster().database(false).await;
-    let nowhere = format!("postgres://u:hunter2@{}/d", ports::reserve());
+    let nowhere = format!("postgres://u:hunter2@{}/d", ports::address());
     let error = PostgresStore::connect_through(&url, &nowhere, PostgresOptions::default()).await.unwrap_err();
     assert_eq!(*error.kind(), StoreErrorKind::Unreachable);
     let client = raw(&url).await;
