@@ -4,13 +4,13 @@
 default:
     @just --list
 
-# Every test; or `quick`, some steps, or options of `cargo test`
+# The tests that need only Rust; or `quick`, `ci`, some steps, or options of `cargo test`
 test *arguments:
     scripts/test {{arguments}}
 
 # Everything that can be checked; reads only
-verify:
-    scripts/verify
+verify *arguments:
+    scripts/verify {{arguments}}
 
 # Everything that writes: generated code, clippy's suggestions, format
 fix:

@@ -1,10 +1,10 @@
 # shellcheck shell=bash
-# `need TOOL...` for scripts/test: finds each tool, or installs it. Debian's packages need root; those of conda-forge need micromamba.
+# `need TOOL...` for the steps: finds each tool, or installs it. Debian's packages need root; those of conda-forge need micromamba.
 
-mkdir -p "${CARGO_TARGET_DIR:-target}/tools"
-tools=$(cd "${CARGO_TARGET_DIR:-target}/tools" && pwd)
+tools=${CARGO_TARGET_DIR:-target}/tools
+[[ $tools == /* ]] || tools=$PWD/$tools
 # Debian keeps pgbouncer, ip and nft in /usr/sbin, which is not in everybody's PATH.
-export PATH="$tools/go/bin:$tools/node/bin:$PATH:$tools:$tools/temporal/bin:$tools/fsx/bin:$HOME/.cargo/bin:/usr/sbin"
+export PATH="$tools/go/bin:$tools/node/bin:$PATH:$tools:$tools/temporal/bin:$tools/fsx/bin:$tools/cargo-deny/bin:$HOME/.cargo/bin:/usr/sbin"
 
 is_installed() {
   case $1 in
@@ -22,12 +22,14 @@ is_installed() {
   esac >/dev/null 2>&1
 }
 
+update_lists() { [ -n "${has_lists-}" ] || { apt-get update && has_lists=true; }; }
+
 from_debian() {
   if ! command -v apt-get >/dev/null || [ "$(id -u)" -ne 0 ]; then
     echo "on Debian: sudo apt-get install $*" >&2
     return 1
   fi
-  apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$@" </dev/null
+  update_lists && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$@" </dev/null
 }
 
 # from_conda TOOL PACKAGE: for what is missing or too old in Debian.
@@ -40,23 +42,26 @@ from_conda() {
 unpack() (
   directory=$(mktemp -d) && cd "$directory" || exit
   trap 'rm -rf "$directory"' EXIT
-  [ "$(id -u)" -ne 0 ] || apt-get update
+  [ "$(id -u)" -ne 0 ] || update_lists
   apt-get download "$2" && dpkg-deb --extract "$2"_*.deb . && mv "usr/bin/$1" "$tools"
 )
 
 install_tool() {
+  mkdir -p "$tools" || return
   case $1 in
-    cargo) echo "install Rust 1.95 or newer from https://rustup.rs" >&2 ;;
     rustfmt | clippy) rustup component add "$1" ;;
     cc) from_debian build-essential ;;
     postgres) from_debian postgresql ;;
     python) from_debian python3-venv ;;
     java) from_debian default-jdk-headless maven ;;
     ip) from_debian iproute2 ;;
+    systemd-analyze) from_debian systemd ;;
     nft) from_debian nftables ;;
     promtool) unpack promtool prometheus || unpack promtool promtool ;;
     etcd) unpack etcd etcd-server ;;
     temporal) from_conda temporal temporalio-cli ;;
+    cargo-deny) from_conda cargo-deny cargo-deny || cargo install cargo-deny --locked --debug --root "$tools/cargo-deny" ;;
+    patroni) from_debian patroni python3-etcd ;;
     fsx) cargo install fsx --version 0.3.2 --locked --debug --root "$tools/fsx" ;;
     fusermount3) from_debian fuse3 ;;
     mkfs.ext4) from_debian e2fsprogs ;;
@@ -66,10 +71,16 @@ install_tool() {
   esac
 }
 
-# Returns 77, which skips the step, if a tool stays missing.
+# Exits unless Rust and a C compiler are there. It installs neither.
+require_compilers() {
+  is_installed cargo || { echo "cargo is missing: install Rust 1.95 or newer from https://rustup.rs" >&2; exit 1; }
+  is_installed cc || { echo "a C compiler is missing; on Debian: sudo apt-get install build-essential" >&2; exit 1; }
+}
+
+# Fails if a tool stays missing.
 need() {
   local tool
   for tool; do
-    is_installed "$tool" || { install_tool "$tool" && is_installed "$tool"; } || { echo "$tool is missing" >&2; return 77; }
+    is_installed "$tool" || { install_tool "$tool" && is_installed "$tool"; } || { echo "$tool is missing" >&2; return 1; }
   done
 }

@@ -15,7 +15,7 @@ use std::{
     process::{Command, Output},
 };
 
-/// Time limit in seconds for one run of `cargo test`, including the build. A defect may make a test hang.
+/// Timeout in seconds for the tests of one guard, without their build. A defect may make a test hang.
 const LIMIT: &str = "900";
 
 /// One defect.
@@ -25,6 +25,7 @@ struct Guard {
     /// The effect of the defect, in one line.
     defect: String,
     /// Arguments of `cargo test --all-features`, for tests that must fail with the defect and pass without it.
+    /// The default package is `quorate`.
     test: Vec<String>,
     /// All changes that reintroduce the defect.
     change: Vec<Change>,
@@ -67,20 +68,25 @@ fn read(root: &Path) -> Result<Vec<(String, Guard)>, Box<dyn Error>> {
 }
 
 /// Checks the guards whose names begin with one of `names`, or all. Returns whether every test detected its defect.
-pub fn run(names: &[&str]) -> Result<bool, Box<dyn Error>> {
+///
+/// `journal` is a file with the names of the guards that have passed. They are left out, so that a run can be resumed.
+pub fn run(names: &[&str], journal: Option<&Path>) -> Result<bool, Box<dyn Error>> {
     let root = crate::root()?;
-    let guards: Vec<_> = read(&root)?
+    let mut guards: Vec<_> = read(&root)?
         .into_iter()
         .filter(|(name, _)| names.is_empty() || names.iter().any(|wanted| name.starts_with(wanted)))
         .collect();
     if guards.is_empty() {
         return Err(format!("no guard's name begins with {}", names.join(" or ")).into());
     }
+    let mut done = journal.and_then(|journal| fs::read_to_string(journal).ok()).unwrap_or_default();
+    guards.retain(|(name, _)| !done.lines().any(|line| line == name));
+
     let copy = Copy::of(&root)?;
     // Runs all tests without a defect first, so that the copy is built only once.
     let mut passing = BTreeSet::new();
     for test in guards.iter().map(|(_, guard)| &guard.test).collect::<BTreeSet<_>>() {
-        if passes(&copy.test(test, false)?) {
+        if copy.test(test, true)?.status.success() && passes(&copy.test(test, false)?) {
             passing.insert(test);
         }
     }
@@ -92,6 +98,10 @@ pub fn run(names: &[&str]) -> Result<bool, Box<dyn Error>> {
             "NO TEST passes without the defect".to_owned()
         };
         sound &= verdict == NOTICED;
+        if let Some(journal) = journal.filter(|_| verdict == NOTICED) {
+            done += &format!("{name}\n");
+            fs::write(journal, &done)?;
+        }
         println!("{name:<12} {verdict:<10} {} ({})", guard.defect, guard.test.join(" "));
     }
     Ok(sound)
@@ -138,7 +148,8 @@ impl Copy {
                 Ok(text) if fs::read(&to).is_ok_and(|there| there == text) => {}
                 Ok(text) => {
                     fs::create_dir_all(to.parent().unwrap_or(&copy.tree))?;
-                    fs::write(to, text)?;
+                    fs::write(&to, text)?;
+                    fs::set_permissions(to, from.metadata()?.permissions())?;
                 }
                 Err(_) => drop(fs::remove_file(to)),
             }
@@ -150,7 +161,11 @@ impl Copy {
     /// Runs tests in the copy, or only builds them.
     fn test(&self, arguments: &[String], only_build: bool) -> Result<Output, std::io::Error> {
         let mut command = Command::new("timeout");
-        command.current_dir(&self.tree).env("CARGO_TARGET_DIR", &self.target).args(["-k", "5", LIMIT, "cargo", "test"]);
+        command.current_dir(&self.tree).env("CARGO_TARGET_DIR", &self.target);
+        command.args(["-k", "5", if only_build { "0" } else { LIMIT }, "cargo", "test"]);
+        if !arguments.iter().any(|argument| argument == "-p") {
+            command.args(["-p", "quorate"]);
+        }
         command.args(only_build.then_some("--no-run")).arg("--all-features").args(arguments).output()
     }
 
@@ -189,6 +204,7 @@ impl Copy {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::HashSet;
 
     #[test]
     fn every_guard_can_be_applied() {
@@ -224,6 +240,8 @@ mod tests {
         ["src", "tests", "router", "server", "sidecar", "files", "examples"]
             .iter()
             .for_each(|folder| sources(&root.join(folder), &mut text));
+        let words: HashSet<&str> = text.split_ascii_whitespace().collect();
+        let text = Vec::from_iter(words).join(" ");
         let exists = |guard: &Guard| {
             let last = guard.test.last().filter(|last| !last.starts_with('-')).cloned().unwrap_or_default();
             last.split("::").all(|word| text.contains(word))

@@ -14,7 +14,7 @@ use std::{
 
 const USAGE: &str = "usage: cargo run -p xtask -- codegen [--check]
        cargo run -p xtask -- public-api [--check | NAME]     lists it; NAME: keeps the list of a release
-       cargo run -p xtask -- guards [NAME...]     all, or those whose names begin so
+       cargo run -p xtask -- guards [--journal FILE] [NAME...]     all, or those whose names begin so; FILE: resumes a run
        cargo run -p xtask -- simulation [NAME...]     finds known defects by simulation
        cargo run -p xtask -- sidecar-defects [NAME...]     the same for the sidecar's protocol";
 
@@ -26,7 +26,8 @@ fn main() -> ExitCode {
         ["public-api"] => public_api::run("current", false),
         ["public-api", "--check"] => public_api::run("current", true),
         ["public-api", name] => public_api::run(name, false),
-        ["guards", names @ ..] => guards::run(names),
+        ["guards", "--journal", file, names @ ..] => guards::run(names, Some(Path::new(file))),
+        ["guards", names @ ..] => guards::run(names, None),
         ["simulation", names @ ..] => simulation::run(simulation::Search::Clusters, names),
         ["sidecar-defects", names @ ..] => simulation::run(simulation::Search::Sidecar, names),
         _ => {
