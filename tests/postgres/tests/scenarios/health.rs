@@ -313,9 +313,12 @@ async fn ordered_writes(kind: Kind) {
         .collect();
     // Only a few run at the same time, so many are needed for two of them to overlap.
     for wave in batches.chunks(40) {
-        let written =
-            futures_util::future::join_all(wave.iter().map(|batch| lab.store.votes_write(&voter, batch))).await;
-        // SQLite has one lock, whose wait runs out beside a busy disk.
+        let writes = futures_util::future::join_all(wave.iter().map(|batch| lab.store.votes_write(&voter, batch)));
+        // On SQLite they take turns, and the speed of the disk must not decide whether the last one times out.
+        let written = match kind {
+            Kind::Sqlite => quorate_test_support::clock::at_once(writes).await,
+            Kind::Postgres => writes.await,
+        };
         let has_waited = |error: &StoreError| kind == Kind::Sqlite && matches!(error.kind(), StoreErrorKind::Locked);
         assert!(written.iter().all(|one| one.as_ref().err().is_none_or(has_waited)), "{written:?}");
         assert!(written.iter().any(Result::is_ok), "{written:?}");
