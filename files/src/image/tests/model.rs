@@ -88,7 +88,14 @@ impl Model {
     }
 }
 
-async fn history(seed: u64) {
+/// What the histories have played.
+#[derive(Debug, Default)]
+struct Exercised {
+    imports: usize,
+    power_cuts_during_steps: usize,
+}
+
+async fn history(seed: u64, exercised: &mut Exercised) {
     let random = &mut Rng::with_seed(seed);
     let mut nodes = [0, 1].map(|_| (Node::at(TempDir::new().unwrap(), random.u64(..)), Model::default()));
     for step in 0..30 {
@@ -109,6 +116,7 @@ async fn history(seed: u64) {
                     of_source.cut(source, random).await;
                 }
                 node.import(export).await.unwrap();
+                exercised.imports += 1;
                 assert_eq!(node.digest().await, digest, "seed {seed}, step {step}");
                 assert_ne!(source.digest().await, digest);
             }
@@ -122,6 +130,7 @@ async fn history(seed: u64) {
 
         node.disk.lock().unwrap().risk = 0.0;
         let during = std::mem::take(&mut node.disk.lock().unwrap().copies);
+        exercised.power_cuts_during_steps += during.len();
         for copy in during {
             let mut recovered = Node::at(copy, seed);
             let mut found = Model::of(&recovered).await;
@@ -137,7 +146,10 @@ async fn history(seed: u64) {
 
 #[tokio::test]
 async fn images_match_a_model_across_snapshots_restarts_and_power_cuts() {
-    for seed in 0..std::env::var("SEEDS").map_or(4, |seeds| seeds.parse().unwrap()) {
-        history(seed).await;
+    let seeds = std::env::var("SEEDS").map_or(4, |seeds| seeds.parse().unwrap());
+    let mut exercised = Exercised::default();
+    for seed in 0..seeds {
+        history(seed as u64, &mut exercised).await;
     }
+    assert!(exercised.imports > seeds && exercised.power_cuts_during_steps > 4 * seeds, "{exercised:?}");
 }

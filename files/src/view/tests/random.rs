@@ -189,11 +189,14 @@ fn random_calls_match_a_plain_directory_across_cuts_restarts_and_exports() {
         println!("seed {seed}");
         let mut random = Rng::with_seed(seed);
         let mut run = Run::on_empty_image(Fsync::Defer);
+        let mut most_files = 0;
         for _ in 0..4 {
             let confirmed = Program::start(&run, random.fork()).work_through_cuts();
             run = if random.bool() { run.restart() } else { move_by_backup(&run) };
             assert_eq!(describe(run.mount.path()), confirmed);
+            most_files = most_files.max(confirmed.len());
         }
+        assert!(most_files >= 3, "the calls have made next to no files");
     }
 }
 
