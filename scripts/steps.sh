@@ -126,7 +126,8 @@ perform() {
         server/tests/drills/run "$optimized" patroni
       ;;
     etcd-benchmark)
-      need go postgres etcd && perform build && go run ./benches/etcd -duration 1s -rows '1 caller' "$program"
+      need go postgres etcd && cargo build --release --locked -p quorate-server -p quorate-benches --bin quorate --bin key_value &&
+        go run ./benches/etcd -duration 1s -rows '1 caller' "$optimized"
       ;;
     sidecar-defects) xtask sidecar-defects ;;
     simulation-defects) xtask simulation ;;
