@@ -4,11 +4,11 @@
 
 # What CI runs after `basic` and `build`. The first mostly wait, and the second only compute, so they run side by side.
 # Those that call cargo come first and last, when clippy does not hold its lock.
-ci_tests=(servers histories etcd nodes mounts)
-ci_checks=(format style shared-build clippy rustdoc)
+ci_tests=(servers histories etcd nodes page mounts)
+ci_checks=(format style shared-build clippy rustdoc services)
 # What only scripts/verify runs, the longest last.
 verify_only=(
-  public-api deny features searches clients conformance counters helm services stopped-library fsx mmap temporal optuna
+  public-api deny features searches clients conformance counters helm stopped-library fsx mmap temporal optuna
   libraries upgrade drills growth patroni etcd-benchmark sidecar-defects simulation-defects guards
 )
 all_steps=(basic build "${ci_tests[@]}" "${ci_checks[@]}" "${verify_only[@]}")
@@ -73,14 +73,16 @@ perform() {
     basic) cargo test --locked --no-fail-fast ;;
     unit) cargo test --locked --quiet --lib --test actors --test tidy ;;
     codegen) cargo test --locked -p xtask --bins generated_code ;;
-    rust) perform basic && perform mounts && perform servers ;;
-    tools) need "${server_tools[@]}" "${history_tools[@]}" etcd node rustfmt clippy ;;
+    rust) perform basic && perform mounts && perform servers && perform page ;;
+    tools) need "${server_tools[@]}" "${history_tools[@]}" etcd node java rustfmt clippy ;;
 
     build) cargo test "${servers[@]}" -p quorate-blobs --no-run ;;
     mounts)
       need "${mount_tools[@]}" && cargo test "${disks[@]}" && cargo test "${view[@]}" -- view::tests --skip fsx_passes
       ;;
-    servers) need "${server_tools[@]}" && cargo test "${servers[@]}" --no-fail-fast ;;
+    servers) need "${server_tools[@]}" && cargo test "${servers[@]}" --no-fail-fast -- --skip page:: --skip packaging:: ;;
+    # Apart, because a browser's start stalls the supervisors of the API's tests.
+    page) need "${server_tools[@]}" && cargo test "${servers[@]}" --no-fail-fast --tests -- page:: packaging:: ;;
     histories) need "${history_tools[@]}" && binaries && "$histories/test" "$program" ;;
     etcd) need "${history_tools[@]}" etcd && binaries && "$histories/files" "$program" etcd ;;
     nodes) need go python ip && binaries && nodes/check "$target/debug" ;;
