@@ -137,8 +137,9 @@ fn streams_hold_nothing_up_and_end_so_that_clients_reconnect() {
     let mut files = Files::with_echo(&["--long=/t.T/Poll*", "--long=/t.T/Chat"]);
     files.assert_cuts_off("Switchover", |files| {
         let to = files.follower();
-        // The polls never end and have no deadline, so a switchover that waited for them would not succeed.
+        let began = Instant::now();
         files.site.change("s1", &format!("switchover main --to={to}"));
+        assert!(began.elapsed() < Duration::from_secs(5), "it has waited for the polls");
     });
 
     files.until_well();
