@@ -47,7 +47,9 @@ pub(crate) enum Action {
 
 impl Action {
     pub(super) async fn apply(&self, cluster: &mut Cluster) -> Result<String, Failure> {
-        let (began, primary) = (Instant::now(), cluster.traffic().and_then(|traffic| traffic.primary()).ok());
+        let is_fault = matches!(self, Action::Kill { .. } | Action::Freeze { .. });
+        let primary = if is_fault { primary_of_client(cluster).await } else { None };
+        let began = Instant::now();
         let name = match self {
             Action::Kill { node } => cluster.node(node)?.kill().await.map(|()| node)?,
             Action::Freeze { node } => cluster.node(node)?.freeze().map(|()| node)?,
@@ -85,6 +87,16 @@ impl Action {
             until(CHANGE_MAX, "all writes are read", async || cluster.verify(&new).await).await?;
         Ok(format!("{new} is primary after {took} ms; {acknowledged} writes acknowledged, {lost} lost"))
     }
+}
+
+/// The node that takes the client's writes. Right after a planned change, that is not yet the one that took the last.
+async fn primary_of_client(cluster: &Cluster) -> Option<String> {
+    let traffic = cluster.traffic.as_ref()?;
+    let last = traffic.primary().ok()?;
+    if cluster.lookup().await.is_ok_and(|recorded| recorded.storage != last) {
+        return until(SUCCESSOR_MAX, "the new primary takes a write", async || traffic.successor_of(&last)).await.ok();
+    }
+    Some(last)
 }
 
 async fn restart(cluster: &mut Cluster, name: &str) -> Result<String, Failure> {
