@@ -1,4 +1,4 @@
-//! The tables that the store uses. `tests/postgres/tests/conformance/schema.rs` compares them with the migrations.
+//! The tables that the store uses. `tests/stores/sqlite/schema.rs` compares them with the migrations.
 //!
 //! A `STRICT` table has only one type for 64-bit numbers and booleans, which `diesel print-schema` prints as `Integer`.
 //! Here each column has the type of its values. Stamps are milliseconds since 1970.
