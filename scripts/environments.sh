@@ -76,13 +76,13 @@ generate_notes() {
 is_listening() { (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
 # Sets `port` for `quorate dev --supervisors 1`, whose router is 10 above. A lock keeps other scripts from both ports until this one
-# exits. They are below the ephemeral range, and above those that `dev` chooses for its nodes.
+# exits. They are below the ephemeral range, and above those of `dev`, of files mode and of the Rust rig.
 reserve_dev_port() {
   local lock
-  for ((port = 19000; port < 20000; port += 20)); do
+  for ((port = 32000; port < 32760; port += 20)); do
     exec {lock}>"$tools/port-$port.lock"
     if flock --nonblock "$lock" && ! is_listening "$port" && ! is_listening $((port + 10)); then return; fi
     exec {lock}>&-
   done
-  cannot_run "no port from 19000 to 19999 is free"
+  cannot_run "no port from 32000 to 32759 is free"
 }

@@ -76,7 +76,7 @@ impl BenchDatabase {
         let folder = tempfile::tempdir()?;
         let url = match kind {
             Kind::SQLite => format!("sqlite:{}", folder.path().join("quorate.db").display()),
-            Kind::PostgreSQL => postgres::cluster().database(true).await,
+            Kind::PostgreSQL => postgres::durable_cluster().database(true).await,
         };
         let opened = open(kind, &url).await?;
         let ground = BenchDatabase { kind, url, opened, _folder: folder };

@@ -10,8 +10,11 @@ pub async fn until(what: &str, limit: Duration, mut holds: impl FnMut() -> bool)
 /// Like [`until`], for an asynchronous condition.
 pub async fn until_async(what: &str, limit: Duration, mut holds: impl AsyncFnMut() -> bool) {
     let waiting = async {
+        let began = tokio::time::Instant::now();
         while !holds().await {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            // A long wait on a paused clock would otherwise spend more CPU on polling than on what it waits for.
+            tokio::time::sleep((began.elapsed() / 100).clamp(Duration::from_millis(2), Duration::from_millis(100)))
+                .await;
         }
     };
     assert!(tokio::time::timeout(limit, waiting).await.is_ok(), "not within {limit:?}: {what}");

@@ -1,6 +1,6 @@
 //! Bulk failover: the repositories of a dead node get other primaries without a lookup.
 
-use crate::world::{LIMIT, World, ms, name, node, path, storage, verdict, vs};
+use crate::world::{LIMIT, World, long_time, ms, name, node, path, storage, verdict, vs};
 use quorate::{
     Config, Supervisor,
     config::ElectionStrategy,
@@ -69,7 +69,7 @@ async fn the_repositories_of_a_dead_node_get_other_primaries_without_a_lookup() 
     let one = world.assemble(with_batches(&world, "s1", 50)).await.unwrap();
     let ids = led_by_g1(&world.store, 120).await;
     let reads = calls(&world.store, StoreOp::SettleFacts);
-    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    tokio::time::sleep(long_time()).await;
     assert_eq!(calls(&world.store, StoreOp::SettleFacts), reads, "no queries at rest");
     assert_eq!(reads, 0);
 
@@ -89,7 +89,7 @@ async fn the_repositories_of_a_dead_node_get_other_primaries_without_a_lookup() 
         assert_ne!(one.primary(&path(&format!("r{number}"))).await.unwrap().storage, storage("g1"));
     }
     assert_eq!(calls(&world.store, StoreOp::PrimaryCas), elections, "no election was left for lookups");
-    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    tokio::time::sleep(long_time()).await;
     assert_eq!(calls(&world.store, StoreOp::SettleFacts), reads, "no more queries, though the node stays dead");
 }
 
@@ -272,6 +272,6 @@ async fn unreadable_repositories_are_skipped_logged_and_counted() {
     let known = progress(&one);
     assert_eq!((known.settled, known.unreadable, known.lost), (21, 4, 0));
     let reads = calls(&world.store, StoreOp::SettleFacts);
-    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    tokio::time::sleep(long_time()).await;
     assert_eq!(calls(&world.store, StoreOp::SettleFacts), reads, "no endless retries");
 }

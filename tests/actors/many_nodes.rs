@@ -18,6 +18,7 @@ use quorate::{
     testing::wait,
     transport::{HealthProbe, HealthStream},
 };
+use quorate_test_support::sized;
 use rustix::time::{ClockId, clock_gettime};
 use std::{
     sync::{
@@ -27,8 +28,6 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep_until, timeout};
-
-const NODES: usize = 3_000;
 
 /// Processes the answers of all nodes one after the other, like a single CPU.
 struct Processor {
@@ -69,47 +68,49 @@ impl HealthProbe for Busy {
     }
 }
 
-fn crowd(each: Duration) -> (HealthClients, Arc<Processor>) {
+fn crowd(nodes: usize, each: Duration) -> (HealthClients, Arc<Processor>) {
     let processor =
         Processor { each, free: Mutex::new(Instant::now()), asked: AtomicU64::new(0), late: AtomicU64::new(0) };
     let processor = Arc::new(processor);
     let one = |number: usize| -> (NodeId, Arc<dyn HealthProbe>) {
         (NodeId::new(vs(), storage(&format!("g{number}"))), Arc::new(Busy(Arc::clone(&processor))))
     };
-    ((0..NODES).map(one).collect(), processor)
+    ((0..nodes).map(one).collect(), processor)
 }
 
-/// All answers together take 1.5 s, five times the probe timeout.
+/// All answers together take longer than the probe timeout.
 #[actix::test]
 async fn a_start_with_thousands_of_nodes_votes_none_down() {
     let world = World::new(Profile::Default);
-    let (clients, processor) = crowd(Duration::from_micros(500));
+    let nodes = sized(800, 3_000);
+    let (clients, processor) = crowd(nodes, Duration::from_micros(500));
     let watch = clients.start(&world.config("alone"), world.store.clone()).await.unwrap();
     let up = || watch.healthy_nodes().0.get(&vs()).map_or(0, Vec::len);
-    wait::until("all are up", ms(10_000), || up() == NODES).await;
+    wait::until("all are up", ms(10_000), || up() == nodes).await;
     wait::until_async("and said to be", ms(10_000), async || {
         let votes = world.store.health_facts().await.unwrap().facts.votes;
-        votes.iter().all(|vote| vote.opinion == Some(Opinion::Up)) && votes.len() == NODES
+        votes.iter().all(|vote| vote.opinion == Some(Opinion::Up)) && votes.len() == nodes
     })
     .await;
     tokio::time::sleep(ms(5_000)).await;
-    assert_eq!((processor.late.load(Ordering::Relaxed), up()), (0, NODES), "some probes timed out");
+    assert_eq!((processor.late.load(Ordering::Relaxed), up()), (0, nodes), "some probes timed out");
 }
 
 /// If there are more nodes than can be probed within the interval, each is probed less often.
 #[actix::test]
 async fn thousands_of_nodes_are_probed_at_a_limited_rate() {
     let world = World::new(Profile::Default);
-    let (clients, processor) = crowd(Duration::from_micros(10));
+    let nodes = sized(800, 3_000);
+    let (clients, processor) = crowd(nodes, Duration::from_micros(10));
     let mut config = world.config("alone");
     config.health.interval = ms(100);
     let watch = clients.start(&config, world.store.clone()).await.unwrap();
     let up = || watch.healthy_nodes().0.get(&vs()).map_or(0, Vec::len);
-    wait::until("all are up", ms(10_000), || up() == NODES).await;
+    wait::until("all are up", ms(10_000), || up() == nodes).await;
     let before = processor.asked.load(Ordering::Relaxed);
     tokio::time::sleep(ms(7_500)).await;
     let asked = processor.asked.load(Ordering::Relaxed) - before;
-    assert!((24_000..=36_000).contains(&asked), "{asked} in 7.5 s: 4,000 per second, not 30,000");
+    assert!((24_000..=36_000).contains(&asked), "{asked} in 7.5 s: 4,000 per second, not 10 for each node");
 }
 
 /// The event loop would neither probe nor vote meanwhile, and its supervisor would recuse itself.

@@ -2,7 +2,7 @@
 
 use crate::{
     bulk_failover::{changes, led_by_g1},
-    world::{LIMIT, World, ms, node, path, storage, verdict, vs, write},
+    world::{LIMIT, World, long_time, ms, node, path, storage, verdict, vs, write},
 };
 use quorate::{
     Error, MovedPrimaries, Supervisor,
@@ -84,7 +84,7 @@ async fn a_drain_moves_every_primary_that_can_move_and_names_the_others() {
     let ids = led_by_g1(&world.store, 2_500).await;
     // The others have missed a write to the last one.
     write(&one, &path("r2499"), &["g1"]).await.unwrap();
-    one.drain_for(&node("g1"), HOUR).await.unwrap();
+    one.drain_for(&node("g1"), long_time()).await.unwrap();
     let mut steps = Vec::new();
     let result = one.move_primaries(&node("g1"), |progress: &MovedPrimaries| steps.push(progress.moved)).await.unwrap();
     assert_eq!((result.moved, result.remaining), (2_499, 1));
@@ -97,7 +97,7 @@ async fn a_drain_moves_every_primary_that_can_move_and_names_the_others() {
     // Another supervisor may continue: nothing is moved twice.
     assert_eq!(one.move_primaries(&node("g1"), |_| {}).await.unwrap().moved, 0);
     assert_eq!(one.maintenance().await.unwrap().drains.len(), 1);
-    tokio::time::sleep(HOUR).await;
+    tokio::time::sleep(long_time()).await;
     assert!(one.maintenance().await.unwrap().drains.is_empty());
     one.switchover(&path("r0"), &storage("g1"), None).await.expect("g1 may be primary again");
 }
@@ -125,7 +125,7 @@ async fn a_pause_stops_every_supervisor_and_ends_by_itself() {
     config.failover.settle_batch = 50;
     let (one, two) = (world.supervisor("s1").await, world.assemble(config).await.unwrap());
     let ids = led_by_g1(&world.store, 3).await;
-    one.pause_failover(HOUR, "alice", "moving racks").await.unwrap();
+    one.pause_failover(long_time(), "alice", "moving racks").await.unwrap();
     world.node("g1").answers(DEAD);
     verdict(&two, "g1", Verdict::Unhealthy).await;
     // The second supervisor was not told of the pause.
@@ -140,7 +140,7 @@ async fn a_pause_stops_every_supervisor_and_ends_by_itself() {
     one.primary(&path("new")).await.expect("a new repository gets its first primary");
     tokio::time::sleep(ms(60_000)).await;
     assert_eq!(changes(&world.store, &ids).await, [1, 0, 0]);
-    tokio::time::sleep(HOUR).await;
+    tokio::time::sleep(long_time()).await;
     wait::until_async("the bulk failover goes on", LIMIT, async || changes(&world.store, &ids).await == [1, 1, 1])
         .await;
 

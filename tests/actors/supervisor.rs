@@ -1,6 +1,6 @@
 //! Starting and stopping a supervisor, and its errors.
 
-use crate::world::{LIMIT, World, ms, name, node, path, storage, verdict, write};
+use crate::world::{LIMIT, World, long_time, ms, name, node, path, storage, verdict, write};
 use futures_util::FutureExt;
 use quorate::{
     Error, Ports, Supervisor,
@@ -140,7 +140,7 @@ async fn a_node_that_returns_after_an_hour_is_probed_within_a_second() {
     let one = world.supervisor("s1").await;
     world.node("g1").answers(Evidence::Hard(Hard::Refused));
     verdict(&one, "g1", Verdict::Unhealthy).await;
-    tokio::time::sleep(ms(3_600_000)).await;
+    tokio::time::sleep(long_time()).await;
     world.node("g1").answers(Evidence::Serving);
     let before = world.node("g1").probes().len();
     tokio::time::sleep(ms(1_000)).await;

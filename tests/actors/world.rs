@@ -41,6 +41,10 @@ pub(crate) fn name(text: &str) -> SupervisorName {
 pub(crate) fn path(text: &str) -> Target {
     Target::Path(vs(), RelativePath::new(text).unwrap())
 }
+/// A time in which every backoff reaches its maximum. An hour of probes takes seconds of CPU, even on a paused clock.
+pub(crate) fn long_time() -> Duration {
+    Duration::from_secs(quorate_test_support::sized(300, 3_600))
+}
 pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }

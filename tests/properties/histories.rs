@@ -29,7 +29,10 @@ fn run(
 }
 
 proptest! {
-    #![proptest_config(config(count(256), "tests/properties/regressions/histories.txt"))]
+    #![proptest_config(ProptestConfig {
+        cases: count(quorate_test_support::sized(64, 256)),
+        ..config(0, "tests/properties/regressions/histories.txt")
+    })]
 
     #[test]
     fn the_reference_store_agrees_with_itself(words in vec(any::<u64>(), 16..27)) {

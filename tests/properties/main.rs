@@ -22,7 +22,8 @@ mod window;
 
 use proptest::test_runner::{Config, FileFailurePersistence};
 
-/// Returns the configuration: the number of cases and the file for failed ones.
+/// Returns the configuration: the number of cases in a long run, and the file for failed ones.
 fn config(cases: u32, file: &'static str) -> Config {
+    let cases = quorate_test_support::sized(cases.div_ceil(4), cases);
     Config { cases, failure_persistence: Some(Box::new(FileFailurePersistence::Direct(file))), ..Config::default() }
 }

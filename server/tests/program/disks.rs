@@ -40,7 +40,8 @@ fn fill_and_free_the_primarys_disk() {
 
     // The node stays up with so much room, and refuses writes.
     shell(&node, "fallocate -l $(($(df -k --output=avail quorate | tail -1) - 1500))K quorate/ballast");
-    until("the disk is reported", || status_says("nearly full"));
+    // The warning begins at 4 MiB, which the sidecar may measure while the ballast grows.
+    until("the disk is reported", || status_says("nearly full, with 1 MiB free"));
     client.put("second", &[]).unwrap();
     assert_ne!(primary(&cluster), "g1");
 

@@ -39,7 +39,7 @@ async fn at_rest(profile: Profile) {
     let primary = all[0].primary(&path("r")).await.unwrap().storage;
     tokio::time::sleep(ms(60_000)).await;
     logged.forget();
-    for _ in 0..60 {
+    for _ in 0..quorate_test_support::sized(7, 60) {
         tokio::time::sleep(ms(10_000)).await;
         assert_eq!(all[1].primary(&path("r")).await.unwrap().storage, primary);
     }

@@ -3,7 +3,7 @@
 use super::{
     log_lines::LogLines,
     recording::Recording,
-    world::{LIMIT, World, ms, path, storage, verdict},
+    world::{LIMIT, World, long_time, ms, path, storage, verdict},
 };
 use actix::prelude::*;
 use quorate::{
@@ -301,8 +301,8 @@ async fn a_failover_is_measured_from_the_first_failed_probe_to_the_first_new_pri
     let took = recording.last(&m::FAILOVER, &["v"]).unwrap();
     let interval = world.config("s1").health.interval;
     assert!(took <= dead.elapsed() && took + interval * 11 / 10 >= dead.elapsed(), "{took:?} of {:?}", dead.elapsed());
-    // A repository that fails over an hour later does not count.
-    tokio::time::sleep(ms(3_600_000)).await;
+    // A repository that fails over much later does not count.
+    tokio::time::sleep(long_time()).await;
     assert_eq!(one.primary(&path("b")).await.unwrap().storage, storage("g2"));
     assert_eq!(recording.value(&m::FAILOVER, &["v"]), Some(1.0));
 
@@ -426,7 +426,7 @@ async fn neither_a_start_nor_a_scrape_counts_repositories() {
     let one = world.supervisor("s1").await;
     world.repository("a", &["g1"]).await;
     for _ in 0..60 {
-        tokio::time::sleep(ms(60_000)).await;
+        tokio::time::sleep(long_time() / 60).await;
         let page = render(&registry).unwrap();
         assert!(!page.contains("gitaly_praefect_unavailable_repositories{"), "{page}");
     }

@@ -39,14 +39,23 @@ static NEXT: AtomicU32 = AtomicU32::new(0);
 
 /// The server of this test binary, started and migrated once.
 pub fn cluster() -> &'static Cluster {
-    CLUSTER.get_or_init(|| std::thread::spawn(Cluster::start).join().expect("the test server starts"))
+    started(false)
+}
+
+/// The same with `fsync`, for benchmarks. A process uses one of the two.
+pub fn durable_cluster() -> &'static Cluster {
+    started(true)
+}
+
+fn started(fsync: bool) -> &'static Cluster {
+    CLUSTER.get_or_init(|| std::thread::spawn(move || Cluster::start(fsync)).join().expect("the test server starts"))
 }
 
 impl Cluster {
-    fn start() -> Cluster {
+    fn start(fsync: bool) -> Cluster {
         let (admin, shell) = match std::env::var_os("DATABASE_URL") {
             Some(url) => (url.into_string().expect("DATABASE_URL is text"), None),
-            None => launch(true),
+            None => launch(fsync),
         };
         let cluster = Cluster { admin, _shell: shell };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

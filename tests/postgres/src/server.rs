@@ -29,7 +29,9 @@ impl Server {
 
     /// Like [`Server::new`], with connections for a whole suite or a benchmark.
     pub fn for_many_clients(fsync: bool) -> Server {
-        Server::create(&format!("fsync = {fsync}\nmax_connections = 300"))
+        // Autovacuum would start a process every minute for each of a suite's hundreds of databases.
+        let settings = if fsync { "" } else { "fsync = off\nfull_page_writes = off\nautovacuum_naptime = '1d'" };
+        Server::create(&format!("{settings}\nmax_connections = 300"))
     }
 
     fn create(settings: &str) -> Server {

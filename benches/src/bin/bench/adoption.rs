@@ -33,7 +33,7 @@ const TURNS: i64 = 20_000;
 pub(crate) async fn main() -> Result<()> {
     let mut sessions = Vec::new();
     for adopted in [false, true] {
-        let url = postgres::cluster().database(false).await;
+        let url = postgres::durable_cluster().database(false).await;
         let session = postgres::raw(&url).await;
         session.batch_execute(PRAEFECT).await?;
         session.batch_execute(FILL).await?;
