@@ -306,3 +306,27 @@ async fn a_supervisor_that_cannot_ask_a_healthy_node_does_not_end_the_comparison
     g2.answers(DEAD);
     wait::until("the comparison ends without a node that is down for all", LIMIT, || ends() > before).await;
 }
+
+#[actix::test]
+async fn an_interrupted_restore_of_forgotten_writes_is_completed() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    let mut targets = Vec::new();
+    for number in 0..210 {
+        let target = quorate::rules::election::Target::Id(world.repository(&format!("r{number}"), &["g1", "g2"]).await);
+        targets.push((one.primary(&target).await.unwrap(), target));
+    }
+    let standby = world.store.backup();
+    // The latest writes have the lowest ids, and more than one transaction is needed to restore all.
+    for (primary, _) in targets.iter().rev() {
+        one.acknowledge(primary, &[primary.storage.clone()].into()).await.unwrap();
+    }
+
+    world.store.restore(&standby);
+    world.store.replace_database();
+    world.store.lose_answer(Some(StoreOp::ForgottenRecord));
+    for (_, target) in &targets {
+        let is_restored = async || one.repository(target).await.unwrap().facts.generation == Some(Generation(1));
+        wait::until_async("the write is restored", LIMIT, is_restored).await;
+    }
+}

@@ -23,6 +23,7 @@ use crate::{
 };
 use futures_util::future::{join_all, ready};
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     future::Future,
     sync::Arc,
@@ -36,7 +37,21 @@ const BATCH: usize = 200;
 /// Pauses after a node or the database did not answer.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30)).at_once();
 
-type Found = BTreeMap<RepositoryId, Forgotten>;
+/// What the database has forgotten, by repository.
+#[derive(Default)]
+struct Found {
+    forgotten: BTreeMap<RepositoryId, Forgotten>,
+    /// The number of the first page, of any node, that shows it.
+    pages: BTreeMap<RepositoryId, usize>,
+}
+
+impl Found {
+    fn add(&mut self, repository: RepositoryId, forgotten: Forgotten, page: usize) {
+        self.forgotten.entry(repository).or_default().merge(forgotten);
+        let first = self.pages.entry(repository).or_insert(page);
+        *first = page.min(*first);
+    }
+}
 
 /// Remembers which nodes were compared with the present database.
 pub(super) struct Comparison {
@@ -53,6 +68,8 @@ pub(super) struct Comparison {
     restored: BTreeMap<RepositoryId, Generation>,
     /// Whether the end of the comparison is still to be recorded. Elections of a new era wait for that.
     is_partial: bool,
+    /// The last page on which an incomplete run has found something. Until that one, a known page may just have been restored.
+    unfinished_page: usize,
     retry: Backoff,
 }
 
@@ -73,6 +90,7 @@ impl Comparison {
             compared,
             restored,
             is_partial: false,
+            unfinished_page: 0,
             retry: RETRY,
         }
     }
@@ -116,26 +134,26 @@ impl Comparison {
             self.restored.clear();
         }
         let due: Vec<NodeId> = self.shared.local.borrow().difference(&self.compared).cloned().collect();
-        let (mut found, mut of_this_era, mut is_complete) = (Found::new(), None, true);
+        let (mut found, mut of_this_era, mut is_complete) = (Found::default(), None, true);
         let mut answers: BTreeMap<NodeId, bool> = due.iter().map(|node| (node.clone(), false)).collect();
         if let Some(store) = self.store.epoch_log_store() {
             for (node, answer) in due.iter().zip(join_all(due.iter().map(|node| self.search(store, node))).await) {
-                let Some((forgotten, keeps_records)) = answer else {
+                let Some((Found { forgotten, pages }, keeps_records)) = answer else {
                     is_complete = false;
                     continue;
                 };
                 answers.insert(node.clone(), keeps_records);
-                for (repository, mut one) in forgotten {
+                for ((repository, mut one), page) in forgotten.into_iter().zip(pages.into_values()) {
                     if let Some((epoch, _)) = one.election.take_if(|(epoch, _)| epoch.era() >= given.era) {
                         of_this_era = Some(Reported { node: node.clone(), epoch });
                     }
                     // The database replaces only an earlier epoch, and it may have issued this one twice.
                     one.election = one.election.map(|(epoch, primary)| (epoch.next().unwrap_or(epoch), primary));
-                    found.entry(repository).or_default().merge(one);
+                    found.add(repository, one, page);
                 }
             }
             is_complete &= self.restore(store, &found).await && self.restore_logs(store, &due).await;
-            let writes = found.iter().filter_map(|(id, one)| Some((*id, one.latest_write()?.0)));
+            let writes = found.forgotten.iter().filter_map(|(id, one)| Some((*id, one.latest_write()?.0)));
             self.restored.extend(writes);
             self.is_partial = true;
             if is_complete && !self.misses_node(&answers) {
@@ -150,7 +168,9 @@ impl Comparison {
                 comparison.nodes.extend(answers);
             });
             self.retry = RETRY;
+            self.unfinished_page = 0;
         } else {
+            self.unfinished_page = found.pages.into_values().fold(self.unfinished_page, usize::max);
             self.retry.pause();
         }
         of_this_era
@@ -168,8 +188,10 @@ impl Comparison {
 
     /// Corrects the database. Returns whether it answered.
     async fn restore(&self, store: &dyn EpochLogStore, found: &Found) -> bool {
-        let all: Vec<_> =
-            found.iter().filter(|(_, one)| one.latest_write().is_some() || one.election.is_some()).collect();
+        let mut all: Vec<_> =
+            found.forgotten.iter().filter(|(_, one)| one.latest_write().is_some() || one.election.is_some()).collect();
+        // Oldest first. A walk ends at the first page that the database knows, so that of another process would miss older ones.
+        all.sort_by_key(|(repository, _)| Reverse(found.pages.get(repository)));
         let mut restored = 0_u64;
         for batch in all.chunks(BATCH) {
             let batch = batch.iter().map(|(repository, one)| (**repository, (*one).clone())).collect();
@@ -181,7 +203,7 @@ impl Comparison {
         // A second node with the same write does not make it a second repository.
         let new = all.iter().filter(|(repository, _)| !self.restored.contains_key(repository)).count();
         let restored = restored.min(u64::try_from(new).unwrap_or(u64::MAX));
-        let lost = found.iter().filter(|(_, one)| !one.lost.is_empty());
+        let lost = found.forgotten.iter().filter(|(_, one)| !one.lost.is_empty());
         let lost: BTreeMap<_, _> = lost.map(|(repository, one)| (*repository, one.lost.clone())).collect();
         if restored > 0 {
             telemetry::forgotten_restored(restored);
@@ -196,7 +218,7 @@ impl Comparison {
     /// What one node knows and the database does not, and whether the node's fence keeps records. `None`: the node or the
     /// database did not answer.
     async fn search(&self, store: &dyn EpochLogStore, node: &NodeId) -> Option<(Found, bool)> {
-        let mut found = Found::new();
+        let mut found = Found::default();
         // Writes that this supervisor acknowledged. They also help with nodes that have no fence.
         let own = |query: RecordsQuery| {
             let writes = self.shared.writes.borrow().get(node).map(|all| all.latest(query.writes_below, query.limit));
@@ -217,6 +239,7 @@ impl Comparison {
         read: impl Fn(RecordsQuery) -> F,
     ) -> Option<bool> {
         let mut query = RecordsQuery::latest(PAGES.0);
+        let mut page = 0;
         loop {
             let mut records = match read(query).await {
                 LatestRecords::Known(records) => records,
@@ -239,10 +262,13 @@ impl Comparison {
                 })
                 .collect();
             let unknown = forgotten(&node.storage, &records, &recorded, &self.restored);
-            if unknown.is_empty() && records.are_conclusive(&recorded) {
+            if unknown.is_empty() && records.are_conclusive(&recorded) && page >= self.unfinished_page {
                 return Some(true);
             }
-            unknown.into_iter().for_each(|(repository, one)| found.entry(repository).or_default().merge(one));
+            for (repository, one) in unknown {
+                found.add(repository, one, page);
+            }
+            page += 1;
         }
     }
 
