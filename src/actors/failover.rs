@@ -44,6 +44,8 @@ use tokio::{
 
 /// Delay before the first batch. Repositories in heavy use get their new primary from a lookup within this time.
 const HEAD_START: Duration = Duration::from_millis(200);
+/// Idle time after which a failed search for unconfigured primaries is retried. It reads all repositories.
+const SEARCH_PAUSE: Duration = Duration::from_secs(60);
 /// First and longest pause before a retry, after a locked row, another supervisor at work or a database error. The
 /// longest pause is also how late another supervisor takes over.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
@@ -111,6 +113,8 @@ struct WalkState {
 /// them, so the database is searched at the start and whenever the consensus loses a node.
 #[derive(Default)]
 struct Abandoned {
+    /// Whether the last search has failed.
+    has_failed: bool,
     /// The nodes in the consensus at the last search.
     watched: Option<BTreeSet<NodeId>>,
     nodes: BTreeSet<NodeId>,
@@ -163,7 +167,11 @@ impl BulkFailoverConfig {
             match next {
                 Next::Rest => {
                     state.ahead.clear();
-                    wakeups.changed().await;
+                    if !abandoned.has_failed {
+                        wakeups.changed().await;
+                    } else if timeout(SEARCH_PAUSE, wakeups.changed()).await.is_err() {
+                        abandoned.watched = None;
+                    }
                 }
                 Next::At(due) => {
                     let _ = timeout(due.since(clock.now()), wakeups.changed()).await;
@@ -195,7 +203,9 @@ impl BulkFailoverConfig {
         known.nodes.retain(|node| !consensus.nodes.contains_key(node));
         let all_watched = |nodes: &BTreeSet<NodeId>| nodes.iter().all(|node| consensus.nodes.contains_key(node));
         if !known.watched.as_ref().is_some_and(all_watched) {
-            match self.store.storages_recorded().await {
+            let recorded = self.store.storages_recorded().await;
+            known.has_failed = recorded.is_err();
+            match recorded {
                 Ok(recorded) => {
                     let ours = recorded.into_iter().filter(|recorded| self.nodes.has(&recorded.node.virtual_storage));
                     let (watched, unwatched): (Vec<_>, Vec<_>) =
@@ -207,7 +217,7 @@ impl BulkFailoverConfig {
                     let leading = unwatched.into_iter().filter(|recorded| recorded.primaries > 0);
                     known.nodes = leading.map(|recorded| recorded.node).collect();
                 }
-                // Searched again at the next change of the consensus. Until then lookups elect.
+                // Until the next search lookups elect.
                 Err(error) => telemetry::recorded_unknown(&error),
             }
         }

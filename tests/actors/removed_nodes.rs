@@ -8,7 +8,7 @@ use quorate::{
     Error, Supervisor,
     config::ElectionStrategy,
     rules::{cache::lookup::Freshness, settings::Profile},
-    store::{ElectionStore, HealthStore},
+    store::{ElectionStore, HealthStore, StoreErrorKind, StoreOp},
     testing::wait,
 };
 
@@ -136,4 +136,16 @@ async fn a_route_to_a_primary_that_only_others_have_configured_names_the_node() 
     let error = without.route(&path("r0")).await.unwrap_err();
     assert!(matches!(&error, Error::PrimaryNotConfigured(missing) if *missing == node("g1")), "{error:?}");
     assert!(error.to_string().contains("v/g1") && !error.is_retryable(), "{error}");
+}
+
+#[actix::test]
+async fn a_search_for_removed_primaries_that_timed_out_is_retried() {
+    let mut world = World::new(Profile::Default);
+    let ids = led_by_g1(&world.store, 2).await;
+    world.nodes = vec!["g2", "g3"];
+    let mut config = world.config("s1");
+    config.failover.settle_batch = 10;
+    world.store.fail_next(Some(StoreOp::StoragesRecorded), StoreErrorKind::Timeout, 1);
+    let _one = world.assemble(config).await.unwrap();
+    wait::until_async("they move", LIMIT, async || changes(&world.store, &ids).await == [1; 2]).await;
 }
