@@ -166,7 +166,8 @@ impl Peers {
 
     /// Returns whether the node has responded. A status of the node itself has no source: a refusal is a response, too.
     fn ping(&self, node: &Source, limit: Duration) -> Result<impl Future<Output = bool> + use<>, Status> {
-        let signed = self.metadata(Arc::default(), Some(Instant::now() + limit));
+        // No deadline is sent: the gRPC library of a hung node would report its expiry, which looks like a response.
+        let signed = self.metadata(Arc::default(), None);
         let mut client = FenceClient::with_interceptor(self.connection(node, Purpose::Pings)?, signed);
         Ok(async move {
             let response = timeout(limit, client.report(ReportRequest::default())).await;
@@ -209,4 +210,23 @@ impl Peers {
 
 fn unusable(source: &Source, error: &dyn fmt::Display) -> Status {
     Status::invalid_argument(format!("the address {:?} of {} cannot be used: {error}", source.target, source.storage))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transport::DialOptions;
+
+    #[tokio::test]
+    async fn a_ping_has_no_deadline_whose_expiry_a_hung_node_could_report() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let node = Source { storage: "g2".to_owned(), target: listener.local_addr().unwrap().to_string(), tls: false };
+        let peers = Peers::new(GrpcTransport::new(DialOptions::default()).unwrap(), false);
+        let limit = Duration::from_secs(60);
+        tokio::spawn(peers.ping(&node, limit).unwrap());
+
+        let (socket, _) = timeout(limit, listener.accept()).await.unwrap().unwrap();
+        let (ping, _) = h2::server::handshake(socket).await.unwrap().accept().await.unwrap().unwrap();
+        assert_eq!(grpc_timeout(ping.headers()), None);
+    }
 }

@@ -19,6 +19,8 @@ from blobs_pb2_grpc import BlobsStub
 from cluster import Server, Start, claim, eventually, refusal, to
 
 from quorate_node import Repository
+from quorate_node.metadata import CallMetadata
+from quorate_node.peers import Connections
 
 OF = claim(1, "g1")
 
@@ -182,3 +184,22 @@ def test_the_channel_to_a_replica_works_like_any_other(nodes: tuple[Server, Serv
     g1, g2 = nodes
     script(g1).forward = forward
     assert g1.put(OF, "a", to(g1, g2, copies=2)) == ["g1", "g2"]
+
+
+@pytest.mark.parametrize("code", [grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED])
+def test_a_node_whose_library_only_reports_expired_pings_is_silent(code):
+    pinged, silent = Event(), Event()
+
+    class Expiring(grpc.GenericRpcHandler):
+        def service(self, _details):
+            pinged.set()
+            return grpc.unary_unary_rpc_method_handler(lambda _request, context: context.abort(code, "too late"))
+
+    server = grpc.server(ThreadPoolExecutor(1), [Expiring()])
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    with closing(Connections(None, None)) as connections:
+        connections.watch(f"127.0.0.1:{port}", CallMetadata(()), 1.5, Event(), silent.set)
+        assert pinged.wait(30)
+        assert silent.wait(30)
+    server.stop(None)
