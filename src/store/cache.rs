@@ -73,7 +73,7 @@ impl Change {
 
 /// A poller's position in the feed. Opaque: only valid for the store that returned it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FeedPosition(pub(super) String);
+pub struct FeedPosition(pub(crate) String);
 
 /// Result of a poll.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -166,20 +166,11 @@ pub enum StoreErrorKind {
 
 impl StoreErrorKind {
     #[cfg(any(feature = "postgres", feature = "sqlite"))]
-    /// The error for a database without our migrations in which another application uses the same names.
-    pub(crate) fn taken(what: &str, names: &[String]) -> Self {
+    /// The error for a database in which another application uses names that our migrations need.
+    pub(crate) fn taken(what: &str, remedy: &str) -> Self {
         StoreErrorKind::InvalidUrl(format!(
-            "another application uses this database, which has its {what} {}; nothing was created there: make a database for \
-             quorate alone and give its address",
-            names.join(", ")
+            "another application uses names that quorate needs in this database: {what}; nothing was changed there: {remedy}"
         ))
-    }
-
-    /// The error for unknown migrations in the database. A newer version ran them if the database has some of `ours`,
-    /// too, otherwise another application.
-    #[cfg(any(feature = "postgres", feature = "sqlite"))]
-    pub(crate) fn unknown_migrations(unknown: Vec<String>, ours: bool) -> Self {
-        if ours { StoreErrorKind::NewerSchema(unknown) } else { Self::taken("diesel migrations", &unknown) }
     }
 
     /// The name used as metric label; contains no text from the database.

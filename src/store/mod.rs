@@ -27,6 +27,8 @@ mod health;
 mod inspection;
 mod listing;
 #[cfg(any(feature = "postgres", feature = "sqlite"))]
+mod migration_ledger;
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
 mod models;
 mod operations;
 #[cfg(feature = "postgres")]

@@ -35,6 +35,11 @@ pub trait OperationStore: Send + Sync {
     /// Lets supervisors of the first release start on this database again, until one of this version starts. They ignore
     /// what later versions added.
     fn admit_first_release(&self) -> Answer<'_, ()>;
+    /// Removes quorate's rows from `__diesel_schema_migrations`, where releases up to 0.1.5 have put them, so that the application
+    /// can revert its own migrations. Those releases cannot start afterwards. Idempotent. Default: there are no such rows.
+    fn leave_diesel_table(&self) -> Answer<'_, ()> {
+        Box::pin(ready(Ok(())))
+    }
     /// Removes everything that quorate added to a Praefect's database, also while Praefects use it. Fails while supervisors
     /// do. Default: not possible.
     fn praefect_restore(&self) -> Answer<'_, ()> {
@@ -100,8 +105,9 @@ pub trait OperationStore: Send + Sync {
         let _ = within;
         Box::pin(ready(Ok(Vec::new())))
     }
-    /// Creates up to 1,000 repositories of one virtual storage in one transaction. No path is in the list twice, and ids
-    /// are given by the store. Returns what became of each. `None` (default): create each alone.
+    /// Creates up to 1,000 repositories of one virtual storage in one transaction, or in several if one would hold up
+    /// heartbeats. No path is in the list twice, and ids are given by the store. Returns what became of each.
+    /// `None` (default): create each alone.
     fn repositories_add<'a>(
         &'a self,
         virtual_storage: &'a VirtualStorage,
@@ -221,7 +227,3 @@ pub struct Maintenance {
     /// Draining storages with the time until they stop draining. Those without a limit are left out.
     pub drains: BTreeMap<NodeId, Duration>,
 }
-
-/// The last migration of the first release.
-#[cfg(any(feature = "postgres", feature = "sqlite"))]
-pub(super) const FIRST_RELEASE: &str = "20261125000008";

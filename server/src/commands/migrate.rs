@@ -28,6 +28,9 @@ pub(super) struct Migrate {
     /// Remove everything that quorate added to a Praefect's database. Stop all supervisors first; Praefects can go on
     #[arg(long, conflicts_with_all = ["status", "admit_first_release"])]
     restore_praefect: bool,
+    /// Remove quorate's rows from diesel's table of migrations, so that an application can revert its own. 0.1.5 cannot start afterwards
+    #[arg(long, conflicts_with_all = ["status", "admit_first_release", "restore_praefect"])]
+    leave_diesel_table: bool,
 }
 
 impl Migrate {
@@ -35,9 +38,15 @@ impl Migrate {
         let file = &self.config;
         if self.admit_first_release {
             let done = "supervisors of the first release can start, until one of this version starts";
-            change_back(file, |operations| operations.admit_first_release(), done)
+            change_database(file, |operations| operations.admit_first_release(), done)
         } else if self.restore_praefect {
-            change_back(file, |operations| operations.praefect_restore(), "the database is as Praefect made it")
+            change_database(file, |operations| operations.praefect_restore(), "the database is as Praefect made it")
+        } else if self.leave_diesel_table {
+            change_database(
+                file,
+                |operations| operations.leave_diesel_table(),
+                "diesel's table of migrations has no rows of quorate",
+            )
         } else {
             migrate(file, self.status)
         }
@@ -65,7 +74,11 @@ fn migrate(file: &Path, only_status: bool) -> Result<Exit, Trouble> {
     })
 }
 
-fn change_back(file: &Path, change: fn(&dyn OperationStore) -> Answer<'_, ()>, done: &str) -> Result<Exit, Trouble> {
+fn change_database(
+    file: &Path,
+    change: fn(&dyn OperationStore) -> Answer<'_, ()>,
+    done: &str,
+) -> Result<Exit, Trouble> {
     let (mut config, _) = load_checked(file)?;
     config.database.migrate = false;
     block_on(async {

@@ -51,6 +51,17 @@ pub trait PlacementStore: Send + Sync {
     /// Returns the started moves, and then so many `waiting` ones; each kind by reason, then by age. With `targets` only those wait here
     /// that are next for their repository, and have one of these targets or none.
     fn moves_next<'a>(&'a self, targets: Option<&'a BTreeSet<NodeId>>, waiting: u32) -> Answer<'a, Vec<StoredMove>>;
+    /// Returns the replication factor that each move of these repositories leads to, oldest first. Only moves for a factor count, and
+    /// none that is cancelled. Default: searches all moves.
+    fn moves_factors<'a>(&'a self, of: &'a BTreeSet<RepositoryId>) -> Answer<'a, Vec<(RepositoryId, i64)>> {
+        Box::pin(async {
+            let mut moves = self.moves_next(None, u32::MAX).await?;
+            moves.retain(|stored| stored.planned.reason == MoveReason::Factor && !stored.is_cancelled);
+            moves.retain(|stored| of.contains(&stored.planned.repository));
+            moves.sort_by_key(|stored| stored.id);
+            Ok(moves.iter().map(|stored| (stored.planned.repository, stored.planned.copies.into())).collect())
+        })
+    }
     /// Makes the steps that are allowed, and returns their number. A repository has at most one. After an error some may have been made.
     fn moves_advance<'a>(&'a self, steps: &'a [MoveStep]) -> Answer<'a, Outcome<u32>>;
     /// Deletes a repository, and after `delay` its data on `hosts` and wherever it is on record, under a new epoch.

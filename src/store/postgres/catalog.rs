@@ -209,7 +209,8 @@ impl PostgresStore {
         let since = since.map_or("{}", |position| position.0.as_str());
         let read = Statement::new(CHANGED).text(since);
         let op = StoreOp::RepositoryStates;
-        let ChangedRow { position, ids } = self.first(op, read).await?.ok_or_else(|| missing(op))?;
+        let mut rows = self.load_within(op, Some(self.options.count_timeout), read).await?;
+        let ChangedRow { position, ids } = rows.pop().ok_or_else(|| missing(op))?;
         Ok(ChangedRepositories::new(FeedPosition(position), ids.map(BTreeSet::from_iter)))
     }
 

@@ -130,10 +130,10 @@ SELECT virtual_storage, \"primary\", replicas, up_to_date, count(*) AS repositor
     GROUP BY r.repository_id) AS each_one
 GROUP BY virtual_storage, \"primary\", replicas, up_to_date";
 
-/// Grouped by ten seconds; `merge` joins the groups of one failover.
+/// Grouped by ten seconds; `merge` joins the groups of one failover. The volatile `clock_timestamp()` would rule out the index on `at`.
 const CHANGES: &str = "\
 WITH recent AS (
-    SELECT * FROM primary_changes WHERE previous IS NOT NULL AND at > clock_timestamp() - $1 * interval '1 millisecond'
+    SELECT * FROM primary_changes WHERE previous IS NOT NULL AND at > statement_timestamp() - $1 * interval '1 millisecond'
       AND at <= CASE WHEN $3 = 0 THEN 'infinity' ELSE statement_timestamp() - $3 * interval '1 millisecond' END
     ORDER BY at DESC LIMIT $2
 )

@@ -15,6 +15,7 @@ use crate::rules::{
 use crate::store::{
     AddedRepository, Answer, ClusterEvent, EventPage, FailoverPause, Maintenance, NewOperation, NewRepository,
     Operation, OperationSearch, OperationStore, Outcome, StoreOp,
+    migration_ledger::Ledger,
     models::{
         duration,
         operations::{
@@ -23,7 +24,6 @@ use crate::store::{
         },
         page_size, parse_node,
     },
-    operations::FIRST_RELEASE,
     replication::millis,
     statement::Statement,
 };
@@ -39,7 +39,7 @@ use std::{
 
 /// Returns a row only if the operation is new.
 const BEGIN: &str = "\
-WITH old AS (DELETE FROM operations WHERE at < clock_timestamp() - interval '1 year'),
+WITH old AS (DELETE FROM operations WHERE at < statement_timestamp() - interval '1 year'),
 new AS (
     INSERT INTO operations (id, actor, supervisor, request, reason) VALUES ($1, $2, $3, $4, $5)
     ON CONFLICT (id) DO NOTHING RETURNING id)
@@ -54,11 +54,6 @@ WITH expired AS (
     INSERT INTO write_demands (supervisor, quorums) VALUES ($1, $2)
     ON CONFLICT (supervisor) DO UPDATE SET quorums = excluded.quorums, at = excluded.at RETURNING supervisor)
 SELECT count(*)::text AS document FROM given";
-
-const HIDE_MIGRATIONS: &str = "\
-WITH later AS (DELETE FROM __diesel_schema_migrations WHERE version > $1 RETURNING version),
-hidden AS (INSERT INTO later_migrations SELECT version FROM later ON CONFLICT DO NOTHING RETURNING version)
-SELECT count(*)::text AS document FROM hidden";
 
 const MAINTENANCE: &str = "\
 SELECT json_build_object(
@@ -150,8 +145,14 @@ impl OperationStore for PostgresStore {
     }
 
     fn admit_first_release(&self) -> Answer<'_, ()> {
-        let hide = Statement::new(HIDE_MIGRATIONS).text(FIRST_RELEASE);
-        Box::pin(async move { self.ask(StoreOp::AdmitFirstRelease, hide).await.map(drop) })
+        let admitted = migrations::rewrite_ledger(&self.session, &self.options, Ledger::sql_to_admit_first_release);
+        Box::pin(admitted.map_err(|error| error.during(StoreOp::AdmitFirstRelease)))
+    }
+
+    fn leave_diesel_table(&self) -> Answer<'_, ()> {
+        Box::pin(migrations::rewrite_ledger(&self.session, &self.options, |ledger| {
+            Ok(ledger.sql_to_leave_diesel_table())
+        }))
     }
 
     fn praefect_restore(&self) -> Answer<'_, ()> {

@@ -53,6 +53,10 @@ SELECT json_build_object(
         GROUP BY virtual_storage, storage) AS each_node (counted))
 )::text AS document";
 
+const FACTORS: &str = "\
+SELECT coalesce(json_agg(json_build_array(repository_id, copies) ORDER BY id), '[]')::text AS document FROM moves
+WHERE repository_id = ANY (ARRAY(SELECT json_array_elements_text($1::json)::bigint)) AND reason = $2 AND NOT cancelled";
+
 /// Virtual storage, storage, address, state.
 fn node_row((node, stored): (&NodeId, &StoredNode)) -> String {
     serde_json::json!([node.virtual_storage, node.storage, stored.address, stored.state]).to_string()
@@ -233,7 +237,8 @@ impl PlacementStore for PostgresStore {
                 .optional_text(from.map(|node| node.virtual_storage.as_str()))
                 .optional_text(from.map(|node| node.storage.as_str()))
                 .optional_bool(Some(also_started));
-            self.document(StoreOp::Moves, call).await
+            // A replication factor may have queued a move for every repository.
+            rows::decode(StoreOp::Moves, &self.ask_within(StoreOp::Moves, self.options.count_timeout, call).await?)
         })
     }
 
@@ -242,6 +247,13 @@ impl PlacementStore for PostgresStore {
         let read = read.optional_text(targets.map(node_rows)).bigint(STARTED_MAX.into()).bigint(waiting.into());
         Box::pin(async {
             Ok(self.document::<Vec<MoveRow>>(StoreOp::Moves, read).await?.into_iter().map(Into::into).collect())
+        })
+    }
+
+    fn moves_factors<'a>(&'a self, of: &'a BTreeSet<RepositoryId>) -> Answer<'a, Vec<(RepositoryId, i64)>> {
+        let op = StoreOp::Moves;
+        Box::pin(async move {
+            self.document(op, Statement::new(FACTORS).text(json(op, of)?).text(MoveReason::Factor.as_str())).await
         })
     }
 

@@ -12,7 +12,7 @@ WITH known (name, rights) AS (VALUES
     ('primary_changes', 'SELECT,INSERT,UPDATE,DELETE'), ('eras', 'SELECT,INSERT'), ('epoch_logs', 'SELECT,INSERT,UPDATE'),
     ('changes', 'SELECT,INSERT,UPDATE,DELETE'), ('shard_changes', 'SELECT,INSERT,UPDATE,DELETE'),
     ('pending_facts', 'SELECT,INSERT,UPDATE,DELETE'), ('primary_epochs', 'SELECT,USAGE'), ('incarnations', 'SELECT,USAGE'),
-    ('schema_migrations', 'SELECT'), ('__diesel_schema_migrations', 'SELECT'),
+    ('schema_migrations', 'SELECT'), ('quorate_migrations', 'SELECT'), ('__diesel_schema_migrations', 'SELECT'),
     ('node_status', 'SELECT,INSERT,UPDATE,DELETE'), ('shard_primaries', 'SELECT,INSERT,UPDATE'),
     ('repositories', 'SELECT,INSERT,UPDATE,DELETE'), ('storage_repositories', 'SELECT,INSERT,UPDATE,DELETE'),
     ('repository_assignments', 'SELECT,INSERT,UPDATE,DELETE'), ('replication_queue', 'SELECT,INSERT,UPDATE,DELETE'),
@@ -29,6 +29,9 @@ WITH known (name, rights) AS (VALUES
     SELECT c.oid, c.relkind = 'S' AS counts, c.relowner AS owner, known.*
     FROM pg_class c JOIN known ON known.name = c.relname
     WHERE c.relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
+      -- diesel's table is the application's, unless it has the only record of our migrations.
+      AND (name <> '__diesel_schema_migrations'
+           OR to_regclass('quorate_migrations') IS NULL AND to_regclass('primary_epochs') IS NOT NULL)
 ), missing AS (
     SELECT counts, name, string_agg(one, ', ' ORDER BY n) AS rights
     FROM found, unnest(string_to_array(rights, ',')) WITH ORDINALITY AS each_one (one, n)

@@ -1,23 +1,19 @@
-//! All repositories, for the index in memory; lists in order of path; and many new repositories at once.
+//! All repositories, for the index in memory; and lists in order of path.
 //!
 //! SQLite has one writer at a time, so a position is the last row of the change feed, the highest epoch and the highest id.
 //! Deletion marks are in none of them: repositories that have one, or had one at the position, count as changed.
 
 use super::{
-    dsl::{IsMark, JobRepository, glob, has_path, ifnull, list, now},
+    dsl::{IsMark, JobRepository, glob, ifnull, list, now},
     listing::{RawRepository, listed, with_hosts},
-    repositories::create,
-    schema::{
-        changes, primary_changes, replication_queue, repositories, sqlite_sequence, storage_repositories as replicas,
-    },
+    schema::{changes, primary_changes, replication_queue, repositories, sqlite_sequence},
 };
 use crate::rules::{
     ids::{RepositoryId, Storage},
     inspection::{RepositoryGroup, RepositoryState},
 };
 use crate::store::{
-    AddedRepository, ChangedRepositories, Created, FeedPosition, ListedRepository, NewRepository, Outcome,
-    RepositorySearch, catalog::pattern, models::page_size,
+    ChangedRepositories, FeedPosition, ListedRepository, RepositorySearch, catalog::pattern, models::page_size,
 };
 use diesel::{dsl, prelude::*};
 use serde::{Deserialize, Serialize};
@@ -26,6 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Milliseconds for which a position is valid. The change feed keeps an hour.
 const POSITION_TTL: i64 = 50 * 60_000;
+/// With more rows of the change feed everything is read again, in pages, because one read of them could outlast any deadline.
+const CHANGES_MAX: i64 = 100_000;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Position {
@@ -48,7 +46,8 @@ pub(super) fn changed(conn: &mut SqliteConnection, since: Option<Position>) -> Q
     };
     let position = FeedPosition(json!(current).to_string());
     let since = since.filter(|since| (0..=POSITION_TTL).contains(&current.at.saturating_sub(since.at)));
-    let Some(since) = since.filter(|since| since.change <= current.change) else {
+    let Some(since) = since.filter(|since| (0..=CHANGES_MAX).contains(&current.change.saturating_sub(since.change)))
+    else {
         return Ok(ChangedRepositories::new(position, None));
     };
 
@@ -102,15 +101,4 @@ pub(super) fn search(conn: &mut SqliteConnection, search: &RepositorySearch) -> 
     }
     let rows = query.order(repositories::relative_path).limit(page_size(search.limit)).load(conn)?;
     listed(conn, rows)
-}
-
-/// Creates a repository, or returns the one with its path.
-pub(super) fn add(conn: &mut SqliteConnection, new: &NewRepository) -> QueryResult<AddedRepository> {
-    if let Outcome::Done(Created { repository, epoch }) = create(conn, new)? {
-        return Ok(AddedRepository::Created { repository, epoch });
-    }
-    let known = repositories::table.filter(has_path(&new.virtual_storage, &new.relative_path));
-    let repository: RepositoryId = known.select(repositories::repository_id).get_result(conn)?;
-    let held = replicas::table.filter(replicas::repository_id.eq(repository)).select(replicas::storage);
-    Ok(AddedRepository::Known { repository, replicas: held.load::<Storage>(conn)?.into_iter().collect() })
 }

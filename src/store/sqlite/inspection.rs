@@ -52,7 +52,7 @@ GROUP BY virtual_storage, "primary", replicas, up_to_date"#;
 const CHANGES: &str = "
 WITH recent AS (
     SELECT *, (:now - at) * 1000 AS age FROM primary_changes
-    WHERE at > :now - :within AND (:until = 0 OR at <= :now - :until)
+    WHERE at > :now - :within AND at <= CASE :until WHEN 0 THEN 9223372036854775807 ELSE :now - :until END
     ORDER BY at DESC LIMIT :changes
 )
 SELECT r.virtual_storage, c.previous, d.why, count(*) AS repositories, min(r.relative_path) AS relative_path,

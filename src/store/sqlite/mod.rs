@@ -24,6 +24,7 @@ mod error;
 mod failover;
 mod filesystem;
 mod health;
+mod import;
 mod inspection;
 mod leftover_log;
 mod listener;

@@ -1,7 +1,7 @@
 //! Planned changes by operators.
 
 use super::{
-    SqliteStore, catalog,
+    SqliteStore,
     dsl::{DAY, Now, RowId, ifnull, instr, now},
     migrations,
     repositories::update_storage,
@@ -134,7 +134,11 @@ impl OperationStore for SqliteStore {
     }
 
     fn admit_first_release(&self) -> Answer<'_, ()> {
-        self.write(StoreOp::AdmitFirstRelease, migrations::hide_later)
+        self.write(StoreOp::AdmitFirstRelease, migrations::admit_first_release)
+    }
+
+    fn leave_diesel_table(&self) -> Answer<'_, ()> {
+        self.write(StoreOp::Migrate, migrations::leave_diesel_table)
     }
 
     fn maintenance(&self) -> Answer<'_, Maintenance> {
@@ -246,10 +250,6 @@ impl OperationStore for SqliteStore {
         _virtual_storage: &'a VirtualStorage,
         new: &'a [NewRepository],
     ) -> Answer<'a, Option<Outcome<Vec<AddedRepository>>>> {
-        let new = new.to_vec();
-        self.write(StoreOp::RepositoriesAdd, move |conn| {
-            let added = new.iter().map(|repository| catalog::add(conn, repository)).collect::<QueryResult<_>>()?;
-            Ok(Some(Outcome::Done(added)))
-        })
+        Box::pin(async move { Ok(Some(Outcome::Done(self.import(new).await?))) })
     }
 }

@@ -367,6 +367,15 @@ impl PlacementStore for SqliteStore {
         })
     }
 
+    fn moves_factors<'a>(&'a self, of: &'a BTreeSet<RepositoryId>) -> Answer<'a, Vec<(RepositoryId, i64)>> {
+        let factors = moves::table
+            .filter(moves::repository_id.eq_any(super::dsl::list(of)))
+            .filter(moves::reason.eq(MoveReason::Factor).and(moves::cancelled.eq(false)))
+            .order(moves::id)
+            .select((moves::repository_id, moves::copies));
+        self.read(StoreOp::Moves, move |conn| factors.load(conn))
+    }
+
     fn moves_advance<'a>(&'a self, steps: &'a [MoveStep]) -> Answer<'a, Outcome<u32>> {
         Box::pin(async move {
             let (mut rest, mut made) = (Vec::from(steps).into_iter(), 0);

@@ -13,6 +13,7 @@ mod processes;
 mod replication;
 mod rules;
 mod schema;
+mod sharing;
 mod supervisors;
 mod support;
 

@@ -74,7 +74,7 @@ async fn reasons_stored_by_earlier_releases_are_renamed() {
     hand.run(
         "INSERT INTO decisions VALUES ('made', 0, NULL, NULL, 'creation', 'created', '{}');
          UPDATE primary_changes SET decision = 'made' WHERE decision IS NULL;
-         DELETE FROM __diesel_schema_migrations WHERE version = '20261218000009'",
+         DELETE FROM quorate_migrations WHERE version = '20261218000009'",
     );
     assert_eq!(
         hand.ask("SELECT group_concat(kind, ' ') FROM (SELECT kind FROM decisions ORDER BY 1)"),
@@ -106,7 +106,7 @@ async fn without_migrate_the_error_names_missing_migrations() {
 async fn a_newer_schema_stays_unchanged() {
     let database = Database::new();
     drop(database.open().await);
-    database.hand().run("INSERT INTO __diesel_schema_migrations (version) VALUES ('29990101000000')");
+    database.hand().run("INSERT INTO quorate_migrations (version) VALUES ('29990101000000')");
     let found = kind_of(&database.url(), options()).await;
     assert_eq!(found, StoreErrorKind::NewerSchema(vec!["29990101000000".into()]));
 }
@@ -116,7 +116,7 @@ async fn the_first_release_can_be_admitted_and_the_database_upgraded_again() {
     let database = Database::new();
     let store = database.open().await;
     let applied = || database.hand().ask("SELECT max(version) || ' ' || count(*) FROM __diesel_schema_migrations");
-    let whole = applied();
+    let whole = database.hand().ask("SELECT max(version) || ' ' || count(*) FROM quorate_migrations");
     store.operation_store().unwrap().admit_first_release().await.unwrap();
     assert_eq!(applied(), "20261125000008 8", "what the first release knows");
     drop(database.open().await);
@@ -128,11 +128,6 @@ async fn another_applications_file_is_refused_and_stays_unchanged() {
     for (made, named) in [
         ("CREATE TABLE Settings (key TEXT)", "tables settings;"),
         ("CREATE TABLE repositories (id INTEGER); CREATE TABLE users (id INTEGER)", "tables repositories;"),
-        (
-            "CREATE TABLE __diesel_schema_migrations (version VARCHAR(50) PRIMARY KEY, run_on TIMESTAMP);
-             INSERT INTO __diesel_schema_migrations (version) VALUES ('20240101000000')",
-            "diesel migrations 20240101000000;",
-        ),
     ] {
         let database = Database::new();
         let mut hand = database.hand();

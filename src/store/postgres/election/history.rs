@@ -41,8 +41,8 @@ const CURRENT: &str = read!("SELECT * FROM primary_changes WHERE false");
 /// What the snapshot `$1`, with the highest epoch `$3`, did not see. With both bounds of `epoch` and of `xid` the planner
 /// expects few rows and uses the indexes, also without statistics.
 const SINCE: &str = read!(
-    "SELECT * FROM (SELECT * FROM primary_changes
-            WHERE epoch > $3 AND epoch <= (SELECT max(epoch) FROM primary_changes)
+    "SELECT * FROM ((SELECT * FROM primary_changes
+            WHERE epoch > $3 AND epoch <= (SELECT max(epoch) FROM primary_changes) ORDER BY epoch LIMIT $2)
             UNION ALL SELECT * FROM primary_changes
             WHERE epoch <= $3 AND xid >= pg_snapshot_xmin($1::pg_snapshot) AND xid < pg_snapshot_xmax(pg_current_snapshot())
               AND NOT pg_visible_in_snapshot(xid, $1::pg_snapshot) OFFSET 0) new ORDER BY epoch LIMIT $2"

@@ -7,18 +7,16 @@
 //! it compares names and constants. Views are compared by their results. The notification function is ignored, because
 //! ours replaces it on the same channels.
 
-use super::{ask, views};
-use crate::store::postgres::{
-    connection::{address::Schema, connect::Session},
-    json,
+use super::{
+    ask,
+    names::{self, PRAEFECT},
+    views,
 };
+use crate::store::postgres::connection::{address::Schema, connect::Session};
 use crate::store::{StoreError, StoreErrorKind, StoreOp, rows::decode, statement::Statement};
 use diesel_async::SimpleAsyncConnection;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-
-/// The part of Praefect's schema that we use.
-const PRAEFECT: &str = include_str!("../../../../migrations/postgres/tables/2026-11-23-000001_praefect/up.sql");
 
 /// Praefect's notification channels. `functions/praefect.sql` replaces the function and keeps the triggers' names.
 const CHANNELS: &str = "
@@ -32,41 +30,6 @@ CREATE TRIGGER notify_on_update AFTER UPDATE ON storage_repositories
 CREATE TRIGGER notify_on_delete AFTER DELETE ON storage_repositories
     FOR EACH STATEMENT EXECUTE FUNCTION notify_on_change();";
 
-/// Tables and sequences that later migrations add and Praefect does not have.
-pub(super) const OURS: [&str; 26] = [
-    "changes",
-    "cluster_events",
-    "cluster_labels",
-    "decisions",
-    "deletions",
-    "epoch_logs",
-    "eras",
-    "incarnations",
-    "later_migrations",
-    "mover",
-    "moves",
-    "operations",
-    "pauses",
-    "pending_facts",
-    "placement_settings",
-    "primary_changes",
-    "primary_epochs",
-    "replications",
-    "repository_changes",
-    "settings",
-    "shard_changes",
-    "storages",
-    "stored_nodes",
-    "supervisors",
-    "vote_reasons",
-    "write_demands",
-];
-
-/// Which of the names `$2` are taken in schema `$1`, by a relation of any kind.
-const TAKEN: &str = "SELECT json_agg(relname ORDER BY relname)::text AS document FROM pg_class \
-    WHERE relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1) \
-      AND relname IN (SELECT json_array_elements_text($2::json))";
-
 const REFERENCE: &str = "CREATE SCHEMA quorate_reference; SET LOCAL search_path TO quorate_reference";
 
 /// The relevant parts of the schema `$1`, as `[{"of", "what", "is"}]`; `of` is the table, view or type.
@@ -78,7 +41,7 @@ WITH here AS (
 ), rel AS (
     SELECT c.oid, c.relname AS name, c.relkind AS kind, here.prefix
     FROM pg_class c JOIN here ON c.relnamespace = here.oid
-    WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND c.relname <> '__diesel_schema_migrations'
+    WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND c.relname NOT IN ('__diesel_schema_migrations', 'quorate_migrations')
       AND NOT EXISTS (SELECT FROM extended WHERE (classid, objid) = ('pg_class'::regclass, c.oid))
 ), facts AS (
     SELECT name AS "of", 'itself' AS what,
@@ -140,9 +103,8 @@ struct Fact {
 /// The parts of a schema by table, view or type.
 type Catalog = BTreeMap<String, BTreeMap<String, String>>;
 
-/// Fails if another application uses our names of tables or sequences, or with `SchemaDiffers` if Praefect created the
-/// database but its schema matches none of the releases 15.0 to 18.9. Accepts a database without any of Praefect's
-/// tables. Changes nothing.
+/// Fails if another application uses our names, or with `SchemaDiffers` if Praefect created the
+/// database but its schema matches none of the releases 15.0 to 18.9. Changes nothing.
 pub(crate) async fn check(session: &mut Session, schema: &Schema) -> Result<(), StoreError> {
     let failed = |error| StoreError::with_source(StoreOp::Migrate, StoreErrorKind::ConnectionLost, error);
     let begin = format!("BEGIN; {}", schema.search_path("SET LOCAL"));
@@ -156,15 +118,14 @@ async fn compare(session: &mut Session) -> Result<(), StoreError> {
     let current = Statement::new("SELECT current_schema()::text AS document");
     // Without a schema there is nothing to compare; the migrations report that error.
     let Some(schema) = ask(session, current).await? else { return Ok(()) };
-    let taken = Statement::new(TAKEN).text(&schema).text(json(StoreOp::Migrate, &OURS)?);
-    if let Some(taken) = ask(session, taken).await? {
-        let taken: Vec<String> = decode(StoreOp::Migrate, &taken)?;
-        return Err(StoreError::new(StoreOp::Migrate, StoreErrorKind::taken("tables or sequences", &taken)));
-    }
     let found = catalog(session, &schema).await?;
-    if found.is_empty() {
-        return Ok(());
+    // An application may well have `repositories` and `schema_migrations`, but hardly two of these.
+    let typical = ["hello_world", "node_status", "replication_queue_lock", "shard_primaries", "storage_repositories"];
+    if typical.iter().filter(|name| found.contains_key(**name)).count() < 2 {
+        return names::check_free(session, &names::all()).await;
     }
+
+    names::check_free(session, &names::OURS).await?;
     let found_views = views::of(session, &schema).await?;
     // A database that quorate created has no channels after its migrations were reverted.
     let notifies = Statement::new("SELECT to_regprocedure('notify_on_change()')::text AS document");
@@ -175,9 +136,6 @@ async fn compare(session: &mut Session) -> Result<(), StoreError> {
     }
     let reference = catalog(session, "quorate_reference").await?;
     let other_views = views::differences(session, &found_views).await?;
-    if !reference.keys().any(|name| found.contains_key(name)) {
-        return Ok(());
-    }
     let mut differences = differences(&reference, &found);
     differences.extend(other_views);
     differences.sort();

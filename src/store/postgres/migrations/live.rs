@@ -3,7 +3,8 @@
 //! All missing migrations run in one transaction, so other sessions see none or all of them. It first locks every table
 //! and view that a migration may change. After that it waits for nothing, so it takes part in no deadlock.
 
-use super::adopt::OURS;
+use super::names::OURS;
+use crate::store::migration_ledger::HIDDEN_TABLE;
 
 /// Praefect's tables and views that migrations change.
 const PRAEFECTS: [&str; 11] = [
@@ -19,18 +20,6 @@ const PRAEFECTS: [&str; 11] = [
     "repository_generations",
     "valid_primaries",
 ];
-
-/// Makes the list of migrations match the database: some were hidden from supervisors of the first release, or all were
-/// reverted with `down.sql`, which leaves the list as it is.
-const CORRECT_LIST: &str = "
-DO $$ BEGIN
-    IF to_regclass('later_migrations') IS NOT NULL THEN
-        INSERT INTO __diesel_schema_migrations (version) SELECT version FROM later_migrations ON CONFLICT DO NOTHING;
-        DELETE FROM later_migrations;
-    ELSIF to_regclass('settings') IS NULL AND to_regclass('__diesel_schema_migrations') IS NOT NULL THEN
-        DELETE FROM __diesel_schema_migrations;
-    END IF;
-END $$";
 
 /// Maximum time for one attempt to lock. It ends before the server looks for a deadlock and aborts a statement of Praefect's.
 const PATIENCE: &str = "least(interval '250 ms', current_setting('deadlock_timeout')::interval / 2)";
@@ -146,6 +135,25 @@ BEGIN
     END IF;
 END $$";
 
+/// Lets every role that may read the cluster's settings read the ledger, and their owner write it, whichever role has created it.
+pub(super) const GRANT_LEDGER: &str = "
+DO $$
+DECLARE
+    reader text;
+BEGIN
+    FOR reader IN SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+        FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+        WHERE oid = to_regclass('settings') AND privilege_type = 'SELECT' AND to_regclass('quorate_migrations') IS NOT NULL
+    LOOP
+        EXECUTE format('GRANT SELECT ON quorate_migrations TO %s', reader);
+    END LOOP;
+    FOR reader IN SELECT relowner::regrole::text FROM pg_class
+        WHERE oid = to_regclass('settings') AND to_regclass('quorate_migrations') IS NOT NULL
+    LOOP
+        EXECUTE format('GRANT ALL ON quorate_migrations TO %s', reader);
+    END LOOP;
+END $$";
+
 /// Refuses to revert the migrations of a database that supervisors use, or that no Praefect has used.
 pub(super) const CHECK_REVERT: &str = "
 DO $$
@@ -162,8 +170,10 @@ END $$";
 
 /// Statements that run before all migrations, in the same transaction.
 pub(super) fn before() -> String {
-    let all = [&PRAEFECTS[..], &OURS].concat().join(",");
-    format!("{CORRECT_LIST}; {}", timed(&LOCK.replace("TABLES", &all)))
+    let mut all = [&PRAEFECTS[..], &OURS].concat();
+    // The transaction that holds the lock for migrations has read it.
+    all.retain(|table| *table != HIDDEN_TABLE);
+    timed(&LOCK.replace("TABLES", &all.join(",")))
 }
 
 /// The statement that a second session repeats until [`before`] has ended.
@@ -177,5 +187,5 @@ fn timed(statement: &str) -> String {
 
 /// Statements that run after all migrations, in the same transaction.
 pub(super) fn after() -> String {
-    GRANT.replace("TABLES", &OURS.join(","))
+    format!("{}; {GRANT_LEDGER}", GRANT.replace("TABLES", &OURS.join(",")))
 }

@@ -3,49 +3,67 @@
 //!
 //! diesel takes no lock for migrations, so processes that start together would run them at the same time. An advisory
 //! lock lets one run them; the others wait, with a limit, and find them done. A transaction of another session holds
-//! the lock, because a transaction pooler would keep a session lock for ever. The harness is synchronous and runs on a
-//! blocking thread: diesel-async's own one uses `block_in_place`, which panics in an actix system. All checks run
+//! the lock, because a transaction pooler would keep a session lock for ever. Migrations are synchronous and run on a
+//! blocking thread: diesel-async's harness uses `block_in_place`, which panics in an actix system. All checks run
 //! before the first write; with `migrate: false` nothing is written.
 
 pub(super) mod adopt;
 mod functions;
 mod live;
+mod names;
 pub(super) mod views;
 
 use super::{
     PostgresOptions,
-    connection::{
-        Connection,
-        address::{Address, Schema},
-        connect::Session,
-    },
+    connection::{Connection, address::Address, connect::Session},
     errors, rights,
     rights::Refused,
 };
-use crate::store::{StoreError, StoreErrorKind, StoreOp, statement::Document, statement::Statement};
-use diesel::migration::{Migration, MigrationSource};
+use crate::store::{
+    StoreError, StoreErrorKind, StoreOp,
+    migration_ledger::{Ledger, OWN_TABLE, in_order},
+    rows,
+    statement::Document,
+    statement::Statement,
+};
 use diesel::{Connection as _, connection::SimpleConnection, pg::Pg};
 use diesel_async::{
     AsyncPgConnection, RunQueryDsl, SimpleAsyncConnection as _, async_connection_wrapper::AsyncConnectionWrapper,
 };
-use diesel_migrations::{EmbeddedMigrations, MigrationHarness, embed_migrations};
-use std::{collections::BTreeSet, time::Duration};
+use diesel_migrations::{EmbeddedMigrations, embed_migrations};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 const MIGRATIONS: EmbeddedMigrations = embed_migrations!("migrations/postgres/tables");
-/// The first migration. Without it, another application created the existing tables.
-const FIRST: &str = "2026-11-23-000001_praefect";
-/// Time limit for one step, and for waiting for another supervisor's migration.
-const STEP_LIMIT: Duration = Duration::from_secs(60);
-/// Time limit for all steps.
-const LIMIT: Duration = Duration::from_secs(180);
+/// How long a statement waits for a lock.
+const LOCK_LIMIT: Duration = Duration::from_secs(60);
+/// Timeout for reading the ledger, and for waiting for another supervisor's migration.
+const WAIT_LIMIT: Duration = Duration::from_secs(180);
+/// Timeout for the migrations themselves. They are one transaction that grows with the repositories, and a retry starts from nothing.
+const RUN_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// How long a migration waits for its locks before a second session helps. Most get them at once.
 const GATE_DELAY: Duration = Duration::from_millis(500);
 
-/// Known migrations and those in the database.
+/// Whether to read our ledger, diesel's and the hidden rows, and whether our tables exist. diesel's may belong to a role of the
+/// application. We insist on it only if it has the only record of our tables.
+const PRESENT: &str = "
+SELECT json_build_array(own IS NOT NULL,
+    diesel IS NOT NULL AND (has_table_privilege(diesel, 'SELECT') OR own IS NULL AND epochs IS NOT NULL),
+    coalesce(has_table_privilege(to_regclass('later_migrations'), 'SELECT'), false), epochs IS NOT NULL)::text AS document
+FROM to_regclass('quorate_migrations') AS own, to_regclass('__diesel_schema_migrations') AS diesel,
+    to_regclass('primary_epochs') AS epochs";
+
+macro_rules! versions_in {
+    ($table:literal) => {
+        concat!("SELECT coalesce(json_agg(version), '[]')::text AS document FROM ", $table)
+    };
+}
+
+/// What a database has, and what it lacks.
 struct SchemaStatus {
+    ledger: Ledger,
+    /// The names of the missing migrations, and of the functions' text if that is outdated.
     outstanding: Vec<String>,
-    unknown: Vec<String>,
 }
 
 /// Takes the lock that lets one supervisor migrate; it ends with this transaction.
@@ -57,85 +75,102 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Checks the schema, and runs missing migrations if allowed.
 pub(super) async fn check_and_migrate(address: &Address, options: &PostgresOptions) -> Result<(), StoreError> {
-    let work = async {
-        let mut connection = Connection::new(address.connect(options).await?, &address.losses, None).await;
-        let status = match read_status(&mut connection, options).await {
+    let mut connection = Connection::new(address.connect(options).await?, &address.losses, None).await;
+    // Holding the lock clears this field.
+    let is_pooled = connection.pooled;
+    let Some(ledger) = within(WAIT_LIMIT, lock_if_outdated(&mut connection, options)).await? else { return Ok(()) };
+    match within(RUN_LIMIT, migrate(address, options, ledger)).await {
+        Err(error) if is_pooled && *error.kind() == StoreErrorKind::ConnectionLost => Err(session_required(&error)),
+        Err(error) => Err(rights::explain(error, Refused::Migration, &mut connection, options).await),
+        Ok(()) => Ok(()),
+    }
+}
+
+/// Returns the ledger once the connection holds the lock for migrations; `None`: nothing is missing.
+async fn lock_if_outdated(
+    connection: &mut Connection,
+    options: &PostgresOptions,
+) -> Result<Option<Ledger>, StoreError> {
+    let mut is_held = false;
+    loop {
+        // Read each time, because the supervisor that holds the lock may run them all.
+        let SchemaStatus { ledger, outstanding } = match read_status(connection, options).await {
             Ok(status) => status,
-            Err(error) => return Err(rights::explain(error, Refused::Data, &mut connection, options).await),
-        };
-        if !status.unknown.is_empty() {
-            let ours = !status.outstanding.iter().any(|name| name == FIRST);
-            let kind = StoreErrorKind::unknown_migrations(status.unknown, ours);
-            return Err(StoreError::new(StoreOp::Migrate, kind));
-        }
-        if status.outstanding.is_empty() {
-            return Ok(());
-        }
-        if !options.migrate {
-            return Err(StoreError::new(StoreOp::Migrate, StoreErrorKind::NotMigrated(status.outstanding)));
-        }
-        let pooled = connection.pooled;
-        let outstanding = loop {
-            let held = connection.hold(StoreOp::Migrate, BEGIN, &Statement::new(LOCK), options).await?;
-            // The supervisor that holds the lock may run them all.
-            let outstanding = read_status(&mut connection, options).await?.outstanding;
-            if held || outstanding.is_empty() {
-                break outstanding;
-            }
-            tokio::time::sleep(PAUSE).await;
+            Err(error) => return Err(rights::explain(error, Refused::Data, connection, options).await),
         };
         if outstanding.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        match migrate(address, options, outstanding.iter().any(|name| name == FIRST)).await {
-            Err(error) if pooled && *error.kind() == StoreErrorKind::ConnectionLost => Err(session_required(&error)),
-            Err(error) => Err(rights::explain(error, Refused::Migration, &mut connection, options).await),
-            Ok(()) => Ok(()),
+        if !options.migrate {
+            return Err(StoreError::new(StoreOp::Migrate, StoreErrorKind::NotMigrated(outstanding)));
         }
-    };
-    match tokio::time::timeout(LIMIT, work).await {
-        Ok(done) => done,
-        Err(elapsed) => Err(StoreError::with_source(StoreOp::Migrate, StoreErrorKind::Timeout, elapsed)),
+        if is_held {
+            return Ok(Some(ledger));
+        }
+
+        is_held = connection.hold(StoreOp::Migrate, BEGIN, &Statement::new(LOCK), options).await?;
+        if !is_held {
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 }
 
-async fn migrate(address: &Address, options: &PostgresOptions, adopts: bool) -> Result<(), StoreError> {
+/// Runs the missing migrations, and brings functions and triggers up to date.
+async fn migrate(address: &Address, options: &PostgresOptions, ledger: Ledger) -> Result<(), StoreError> {
     let mut session = address.establish(&long_limits(options)).await?;
-    if adopts {
-        create(&mut session, &address.schema).await?;
+    if ledger.is_empty() {
+        names::prepare_schema(&mut session, &address.schema).await?;
         adopt::check(&mut session, &address.schema).await?;
     }
-    run(session, address, options, apply).await
-}
-
-/// Reverts all migrations except the first, whose tables belong to Praefect.
-pub(super) async fn revert(address: &Address, options: &PostgresOptions) -> Result<(), StoreError> {
-    let session = address.establish(&long_limits(options)).await?;
-    run(session, address, options, |within| {
-        SimpleConnection::batch_execute(within, live::CHECK_REVERT)?;
-        SimpleConnection::batch_execute(within, functions::REMOVE)?;
-        while within.applied_migrations()?.len() > 1 {
-            within.revert_last_migration(MIGRATIONS)?;
-        }
-        SimpleConnection::batch_execute(within, "DROP TABLE __diesel_schema_migrations")?;
+    run(session, address, options, ledger, |within, ledger| {
+        ledger.migrate(within, &in_order(&MIGRATIONS)?)?;
+        SimpleConnection::batch_execute(within, &functions::all())?;
+        SimpleConnection::batch_execute(within, &live::after())?;
         Ok(())
     })
     .await
 }
 
-fn long_limits(options: &PostgresOptions) -> PostgresOptions {
-    PostgresOptions { statement_timeout: STEP_LIMIT, lock_timeout: STEP_LIMIT, ..options.clone() }
+/// Reverts all migrations except the first, whose tables belong to Praefect.
+pub(super) async fn revert(address: &Address, options: &PostgresOptions) -> Result<(), StoreError> {
+    let ledger = read_ledger(address, options).await?;
+    let session = address.establish(&long_limits(options)).await?;
+    run(session, address, options, ledger, |within, ledger| {
+        SimpleConnection::batch_execute(within, live::CHECK_REVERT)?;
+        SimpleConnection::batch_execute(within, &ledger.sql_to_leave_diesel_table())?;
+        SimpleConnection::batch_execute(within, functions::REMOVE)?;
+        for migration in in_order::<Pg>(&MIGRATIONS)?.iter().skip(1).rev() {
+            migration.revert(within)?;
+        }
+        SimpleConnection::batch_execute(within, &format!("DROP TABLE {OWN_TABLE}"))?;
+        Ok(())
+    })
+    .await
 }
 
-/// Creates the schema that the URL names, if it is missing.
-async fn create(session: &mut Session, schema: &Schema) -> Result<(), StoreError> {
-    let (Some(name), Some(quoted)) = (&schema.0, schema.quoted()) else { return Ok(()) };
-    let known = Statement::new("SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)::text AS document");
-    if ask(session, known.text(&**name)).await?.as_deref() == Some("true") {
-        return Ok(());
-    }
-    let created = session.connection.batch_execute(&format!("CREATE SCHEMA {quoted}")).await;
-    created.map_err(|error| StoreError::with_source(StoreOp::Migrate, StoreErrorKind::Other, error))
+/// Changes where the migrations are recorded, in one transaction that locks no table of the cluster.
+pub(super) async fn rewrite_ledger(
+    address: &Address,
+    options: &PostgresOptions,
+    statements: fn(&Ledger) -> Result<String, String>,
+) -> Result<(), StoreError> {
+    let statements = statements(&read_ledger(address, options).await?).map_err(failed)?;
+    let search_path = address.schema.search_path("SET LOCAL");
+    let transaction = format!("BEGIN; {search_path}; {statements}; {}; COMMIT", live::GRANT_LEDGER);
+    within(WAIT_LIMIT, execute(&mut address.establish(options).await?, &transaction)).await
+}
+
+fn long_limits(options: &PostgresOptions) -> PostgresOptions {
+    PostgresOptions { statement_timeout: RUN_LIMIT, lock_timeout: LOCK_LIMIT, ..options.clone() }
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
+    let late = |elapsed| StoreError::with_source(StoreOp::Migrate, StoreErrorKind::Timeout, elapsed);
+    tokio::time::timeout(limit, work).await.map_err(late)?
+}
+
+fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> StoreError {
+    StoreError::with_source(StoreOp::Migrate, StoreErrorKind::Other, cause)
 }
 
 /// The error if the statements of the migrations reached different sessions.
@@ -146,16 +181,8 @@ fn session_required(error: &StoreError) -> StoreError {
     StoreError::with_source(StoreOp::Migrate, StoreErrorKind::Other, format!("{what} ({cause})"))
 }
 
-/// A connection as the synchronous harness needs it.
+/// A connection as synchronous migrations need it.
 type Wrapped = AsyncConnectionWrapper<AsyncPgConnection>;
-
-/// Runs the missing migrations, and brings functions and triggers up to date.
-fn apply(within: &mut Wrapped) -> diesel::migration::Result<()> {
-    within.run_pending_migrations(MIGRATIONS)?;
-    SimpleConnection::batch_execute(within, &functions::all())?;
-    SimpleConnection::batch_execute(within, &live::after())?;
-    Ok(())
-}
 
 /// Helps a migration to get its locks beside busy writers. Without this session the migration goes on trying alone, so errors
 /// only end the help.
@@ -171,7 +198,8 @@ async fn run(
     session: Session,
     address: &Address,
     options: &PostgresOptions,
-    change: fn(&mut Wrapped) -> diesel::migration::Result<()>,
+    ledger: Ledger,
+    change: fn(&mut Wrapped, &Ledger) -> diesel::migration::Result<()>,
 ) -> Result<(), StoreError> {
     let Session { connection, observed, driver: _driver } = session;
     let settings = address.schema.search_path("SET LOCAL");
@@ -180,7 +208,7 @@ async fn run(
         Wrapped::from(connection).transaction(|within| {
             SimpleConnection::batch_execute(within, &format!("{settings}; {}", live::before()))?;
             drop(locking);
-            change(within)
+            change(within, &ledger)
         })
     });
     tokio::select! {
@@ -189,46 +217,54 @@ async fn run(
     }
     match ran.await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => {
-            let kind = observed.take().map_or(StoreErrorKind::Other, errors::kind_of);
-            Err(StoreError::with_source(StoreOp::Migrate, kind, error))
-        }
-        Err(panicked) => Err(StoreError::with_source(StoreOp::Migrate, StoreErrorKind::Other, panicked)),
+        Ok(Err(error)) => Err(match observed.take() {
+            // A relation or a type exists already. The transaction was rolled back.
+            Some(code) if matches!(&code, b"42P07" | b"42710") => {
+                StoreError::new(StoreOp::Migrate, StoreErrorKind::taken(&error.to_string(), names::REMEDY))
+            }
+            code => {
+                StoreError::with_source(StoreOp::Migrate, code.map_or(StoreErrorKind::Other, errors::kind_of), error)
+            }
+        }),
+        Err(panicked) => Err(failed(panicked)),
     }
 }
 
+async fn read_ledger(address: &Address, options: &PostgresOptions) -> Result<Ledger, StoreError> {
+    let mut connection = Connection::new(address.connect(options).await?, &address.losses, None).await;
+    Ok(within(WAIT_LIMIT, read_status(&mut connection, options)).await?.ledger)
+}
+
+/// Fails for a database of a newer version.
 async fn read_status(connection: &mut Connection, options: &PostgresOptions) -> Result<SchemaStatus, StoreError> {
-    let failed = |error| StoreError::with_source(StoreOp::Migrate, StoreErrorKind::Other, error);
-    // Names only, because a migration cannot be held across an await.
-    let known: Vec<(String, String)> = MigrationSource::<Pg>::migrations(&MIGRATIONS)
-        .map_err(failed)?
-        .iter()
-        .map(|known| (known.name().version().to_string(), known.name().to_string()))
-        .collect();
     let op = StoreOp::Migrate;
-    let mut ask = async |sql| connection.document(op, &Statement::new(sql), options).await;
-    let mut applied: BTreeSet<String> = match ask("SELECT to_regclass('__diesel_schema_migrations')::text AS document")
-        .await?
-    {
-        None => BTreeSet::new(),
-        Some(_) => {
-            let versions = "SELECT coalesce(json_agg(version), '[]')::text AS document FROM __diesel_schema_migrations";
-            crate::store::rows::decode(op, &ask(versions).await?.unwrap_or_default())?
-        }
-    };
-    // `down.sql` leaves the list of migrations as it is.
-    let is_first = |(version, name): &(String, String)| name == FIRST && applied.contains(version);
-    if known.iter().any(is_first) && ask("SELECT to_regclass('settings')::text AS document").await?.is_none() {
-        applied.clear();
+    let mut ask =
+        async |sql| connection.document(op, &Statement::new(sql), options).await.map(Option::unwrap_or_default);
+    let [has_own, has_diesel, has_hidden, has_tables]: [bool; 4] = rows::decode(op, &ask(PRESENT).await?)?;
+
+    let mut ledger = Ledger::new::<Pg>(&in_order(&MIGRATIONS).map_err(failed)?);
+    ledger.lacks_tables = !has_tables;
+    if has_own {
+        ledger.own = rows::decode(op, &ask(versions_in!("quorate_migrations")).await?)?;
     }
-    let functions: i64 = match ask(functions::KNOWN).await? {
-        None => 0,
-        Some(_) => crate::store::rows::decode(op, &ask(functions::APPLIED).await?.unwrap_or_default())?,
-    };
-    let versions: BTreeSet<String> = known.iter().map(|(version, _)| version.clone()).collect();
-    let tables = known.into_iter().filter(|(version, _)| !applied.contains(version)).map(|(_, name)| name);
-    let outstanding = tables.chain((functions < functions::VERSION).then(functions::name)).collect();
-    Ok(SchemaStatus { outstanding, unknown: applied.difference(&versions).cloned().collect() })
+    if has_diesel {
+        ledger.diesel = rows::decode(op, &ask(versions_in!("__diesel_schema_migrations")).await?)?;
+    }
+    if has_hidden && !ledger.is_empty() {
+        ledger.hidden = rows::decode(op, &ask(versions_in!("later_migrations")).await?)?;
+    }
+
+    let mut outstanding = ledger.outstanding().map_err(|kind| StoreError::new(op, kind))?;
+    let has_functions = !ask(functions::KNOWN).await?.is_empty();
+    if !has_functions || rows::decode::<i64>(op, &ask(functions::APPLIED).await?)? < functions::VERSION {
+        outstanding.push(functions::name());
+    }
+    Ok(SchemaStatus { ledger, outstanding })
+}
+
+async fn execute(session: &mut Session, statements: &str) -> Result<(), StoreError> {
+    let done = session.connection.batch_execute(statements).await;
+    done.map_err(|error| errors::of_query(StoreOp::Migrate, error, session.observed.take(), session.is_closed()))
 }
 
 pub(super) async fn ask(session: &mut Session, statement: Statement) -> Result<Option<String>, StoreError> {

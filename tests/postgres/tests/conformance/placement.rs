@@ -188,6 +188,22 @@ fn a_repository_has_one_move_at_a_time() {
 }
 
 #[test]
+fn factors_are_read_for_chosen_repositories_without_cancelled_moves() {
+    on_each_store(async |store| {
+        let scene = Scene::new(store).await;
+        let moves = [("factor", 3), ("factor", 5), ("balance", 4)]
+            .map(|(reason, copies)| scene.planned("g3", Some("g4"), reason, copies));
+        scene.placement.moves_add(&vs(), &moves).await.unwrap();
+        let id = moves[0].repository;
+        assert!(scene.step(START).await);
+        assert_eq!(scene.placement.moves_factors(&[id].into()).await.unwrap(), [(id, 3), (id, 5)]);
+        assert_eq!(scene.placement.moves_factors(&[].into()).await.unwrap(), []);
+        scene.placement.moves_cancel(&[MoveReason::Factor], None, true).await.unwrap();
+        assert_eq!(scene.placement.moves_factors(&[id].into()).await.unwrap(), []);
+    });
+}
+
+#[test]
 fn a_cancelled_move_removes_its_new_replica() {
     on_each_store(async |store| {
         let scene = Scene::new(store).await;

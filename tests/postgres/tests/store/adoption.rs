@@ -300,7 +300,11 @@ async fn a_database_with_another_applications_tables_is_not_adopted() {
     raw(&url).await.batch_execute("CREATE TABLE orders (id bigint)").await.unwrap();
     connect(&url).await;
     let url = cluster().database(false).await;
-    raw(&url).await.batch_execute("CREATE TABLE node_status (id bigint)").await.unwrap();
+    raw(&url)
+        .await
+        .batch_execute("CREATE TABLE node_status (id bigint); CREATE TABLE shard_primaries (id bigint)")
+        .await
+        .unwrap();
     let refused = PostgresStore::connect(&url, PostgresOptions::default()).await.unwrap_err();
     assert!(matches!(refused.kind(), StoreErrorKind::SchemaDiffers(_)), "{refused}");
 }
@@ -361,33 +365,4 @@ async fn praefects_statements_work_after_the_adoption() {
     assert_eq!(praefect.delete("v", "created").await, Some(vec!["g1".to_owned()]));
     assert_eq!(praefect.delete("v", "created").await, None);
     assert_eq!(store.election_facts(&Target::Id(RepositoryId(id))).await.unwrap(), None);
-}
-
-#[tokio::test]
-async fn another_applications_database_is_refused_and_stays_unchanged() {
-    let url = cluster().database(true).await;
-    let made = "SELECT string_agg(relname, ', ' ORDER BY relname) FROM pg_class WHERE relkind IN ('r', 'S')
-                AND relnamespace = 'public'::regnamespace AND relname !~ '^__diesel_schema_migrations$|_id_seq$'";
-    let all: String = raw(&url).await.query_one(made, &[]).await.unwrap().get(0);
-    let praefect = std::fs::read_to_string(super::migrations::ours()[0].join("up.sql")).unwrap();
-    let ours: Vec<_> =
-        all.split(", ").filter(|name| !praefect.contains(&format!("CREATE TABLE IF NOT EXISTS {name} ("))).collect();
-    let tables: String = ours.iter().map(|name| format!("CREATE TABLE {name} (key text);")).collect();
-    for (made, named) in [
-        ("CREATE TABLE settings (key text)", "sequences settings;".to_owned()),
-        ("CREATE SEQUENCE incarnations", "sequences incarnations;".to_owned()),
-        (&tables, format!("sequences {};", ours.join(", "))),
-        (
-            "CREATE TABLE __diesel_schema_migrations (version varchar(50) PRIMARY KEY, run_on timestamp DEFAULT now());
-             INSERT INTO __diesel_schema_migrations (version) VALUES ('20240101000000')",
-            "diesel migrations 20240101000000;".to_owned(),
-        ),
-    ] {
-        let url = cluster().database(false).await;
-        raw(&url).await.batch_execute(made).await.unwrap();
-        let before = objects(&url).await;
-        let refused = PostgresStore::connect(&url, PostgresOptions::default()).await.unwrap_err();
-        assert!(matches!(refused.kind(), StoreErrorKind::InvalidUrl(why) if why.contains(&named)), "{refused}");
-        assert_eq!(objects(&url).await, before, "nothing was changed");
-    }
 }

@@ -135,7 +135,7 @@ async fn errors_name_missing_and_unknown_migrations() {
     assert_eq!(client.query_one(tables, &[]).await.unwrap().get::<_, i64>(0), 0, "no table was created");
     connect(&url).await;
     assert!(PostgresStore::connect(&url, strict.clone()).await.is_ok());
-    client.batch_execute("INSERT INTO __diesel_schema_migrations VALUES ('20990101000000')").await.unwrap();
+    client.batch_execute("INSERT INTO quorate_migrations VALUES ('20990101000000')").await.unwrap();
     for options in [strict, PostgresOptions::default()] {
         assert_eq!(kind(&url, options).await, StoreErrorKind::NewerSchema(vec!["20990101000000".into()]));
     }
@@ -168,7 +168,7 @@ async fn eight_supervisors_may_migrate_at_once() {
         store.unwrap();
     }
     let client = raw(&url).await;
-    let applied = client.query_one("SELECT count(*) FROM __diesel_schema_migrations", &[]).await.unwrap();
+    let applied = client.query_one("SELECT count(*) FROM quorate_migrations", &[]).await.unwrap();
     assert_eq!(applied.get::<_, i64>(0), super::migrations::ours().len() as i64);
 }
 

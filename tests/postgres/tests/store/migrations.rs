@@ -61,7 +61,7 @@ async fn each_reverted_migration_restores_the_former_tables_and_can_be_repeated(
 }
 
 /// The database of each release, by its name.
-async fn stored() -> Vec<(String, String)> {
+pub(crate) async fn stored() -> Vec<(String, String)> {
     let mut stored = Vec::new();
     for release in std::fs::read_dir(quorate_test_support::STORED).unwrap() {
         let folder = release.unwrap().path();
@@ -75,8 +75,9 @@ async fn stored() -> Vec<(String, String)> {
 async fn an_upgraded_database_has_the_schema_of_a_new_one() {
     let new = schema(&raw(&cluster().database(true).await).await).await;
     for (release, url) in stored().await {
-        connect(&url).await;
-        let upgraded = schema(&raw(&url).await).await;
+        connect(&url).await.leave_diesel_table().await.unwrap();
+        let mut upgraded = schema(&raw(&url).await).await;
+        upgraded.retain(|name, _| !name.contains("__diesel_schema_migrations"));
         let differences: Vec<_> = new.iter().filter(|(name, text)| upgraded.get(*name) != Some(text)).collect();
         assert!(differences.is_empty(), "{release} lacks {differences:#?}");
         let more: Vec<_> = upgraded.keys().filter(|name| !new.contains_key(*name)).collect();
@@ -170,14 +171,14 @@ async fn reverting_everything_by_hand_leaves_a_database_that_praefect_can_use() 
 async fn the_first_release_can_be_admitted_and_the_database_upgraded_again() {
     let url = cluster().database(true).await;
     let client = raw(&url).await;
-    let applied = async || -> Vec<String> {
-        let rows = client.query("SELECT version FROM __diesel_schema_migrations ORDER BY version", &[]).await.unwrap();
+    let applied = async |table: &str| -> Vec<String> {
+        let rows = client.query(&format!("SELECT version FROM {table} ORDER BY version"), &[]).await.unwrap();
         rows.iter().map(|row| row.get(0)).collect()
     };
-    let whole = applied().await;
+    let whole = applied("quorate_migrations").await;
     let store = PostgresStore::connect(&url, PostgresOptions::default()).await.unwrap();
     store.operation_store().unwrap().admit_first_release().await.unwrap();
-    assert_eq!(applied().await, whole[..8], "what the first release knows");
+    assert_eq!(applied("__diesel_schema_migrations").await, whole[..8], "what the first release knows");
     PostgresStore::connect(&url, PostgresOptions::default()).await.unwrap();
-    assert_eq!(applied().await, whole);
+    assert_eq!(applied("__diesel_schema_migrations").await, whole);
 }

@@ -24,6 +24,7 @@ mod replication;
 mod rights;
 mod schemas;
 mod sessions;
+mod sharing;
 mod stops;
 mod tls;
 mod vacuum;

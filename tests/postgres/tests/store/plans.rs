@@ -265,3 +265,29 @@ async fn frequent_statements_use_indexes_without_table_statistics() {
         .collect();
     assert!(bad.is_empty(), "{bad:#?}");
 }
+
+#[tokio::test]
+async fn reports_on_the_last_hour_read_no_older_history() {
+    let (url, log, _shell) = server().await;
+    let Fixture { store, voter, .. } = supervisor(&url, "s1").await;
+    let history = "SET session_replication_role = replica;
+        CREATE TEMPORARY TABLE past AS SELECT i, now() - interval '1 day' - i * interval '1 s' AS at FROM generate_series(1, 20000) i;
+        INSERT INTO primary_changes (epoch, repository_id, previous, current, at) SELECT (1::bigint << 37) | i, i, 'g1', 'g2', at FROM past;
+        INSERT INTO operations (id, actor, supervisor, request, reason, at) SELECT i, 'a', 's1', 'pause', '', at FROM past;
+        ANALYZE";
+    raw(&url).await.batch_execute(history).await.unwrap();
+
+    let begun = std::fs::read_to_string(&log).unwrap().len();
+    let hour = Duration::from_secs(3_600);
+    store.recent_changes(hour).await.unwrap();
+    store.changes_between(hour, hour / 2).await.unwrap();
+    store.operations_search(&OperationSearch::new(hour, 100)).await.unwrap();
+    let [id, actor, request, reason] = ["new", "a", "pause", ""].map(str::to_owned);
+    store.operation_begin(&NewOperation { id, actor, supervisor: voter.name, request, reason }).await.unwrap();
+
+    let mut plans = plans(&std::fs::read_to_string(&log).unwrap()[begun..]);
+    assert!(plans.len() >= 4);
+    // Reading the rows costs more than this, also through an index with only an upper bound.
+    plans.retain(|plan| plan.cost > 100.0);
+    assert!(plans.is_empty(), "{plans:#?}");
+}

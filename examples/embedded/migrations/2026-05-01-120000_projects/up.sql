@@ -1,0 +1,1 @@
+CREATE TABLE projects (path text PRIMARY KEY, owner text NOT NULL);
