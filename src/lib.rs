@@ -7,34 +7,48 @@
 //!               primary lookup ─▶ elector ─▶ facts ─▶ decide ─▶ compare-and-set ─▶ Primary { storage, epoch }
 //! ```
 //!
-//! Start with [`Supervisor`] and its [`Config`]. Operations fail with [`Error`].
-//!
-//! | for | see |
-//! |---|---|
-//! | asking for primaries and replicas | [`Supervisor::route`], or the trait [`Manager`], which tests can mock |
-//! | doing so from your own actors | [`Supervisor::elector`], [`Supervisor::subscribe`], [`messages`] |
-//! | naming repositories and nodes | [`rules::election::Target`], [`rules::ids`] |
-//! | refusing stale writes in a storage node | [`fencing`] |
-//! | bringing outdated replicas up to date | [`replication`], and [`node`] for nodes that copy them |
-//! | a database of your own | [`store`], with the tests in [`testing::store_suite`] |
-//! | other connections to the nodes | [`transport`] |
-//! | an exporter of metrics | [`telemetry`] |
-//! | tests of your application | [`testing`]; [`testing::actors`] to send messages to single [`actors`] |
-//!
 //! ```no_run
-//! # use quorate::{Config, Supervisor, rules::{election::Target, settings::Profile}};
+//! use quorate::{Config, Supervisor, Target, fencing};
+//!
+//! # async fn send(_: quorate::NodeChannel, _: tonic::Request<()>) -> Result<std::collections::BTreeSet<quorate::Storage>, tonic::Status> { Ok([].into()) }
 //! # async fn embedded() -> Result<(), Box<dyn std::error::Error>> {
-//! let config = Config::load("quorate.toml")?;
-//! let supervisor = Supervisor::start(config).await?;
-//! let target = Target::Path("default".parse()?, "group/project.git".parse()?);
-//! let primary = supervisor.route(&target).await?;
-//! // Send a write over `primary.connection()`, and collect the storages that have applied it.
-//! let applied = ["g1".parse()?, "g2".parse()?].into();
+//! let supervisor = Supervisor::start(Config::load("quorate.toml")?).await?;
+//! let primary = supervisor.route(&Target::Path("default".parse()?, "tenant-7".parse()?)).await?;
+//!
+//! let mut request = tonic::Request::new(()); // your message
+//! fencing::attach(&primary, request.metadata_mut())?; // the epoch: nodes refuse a deposed primary
+//! let applied = send(primary.connection(), request).await?; // your call, which names the nodes that have applied it
 //! supervisor.acknowledge_quorum(&primary, &applied).await?;
 //! supervisor.stop().await;
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # What an application needs
+//!
+//! All of it is imported from the crate's root. There is no prelude, because that of actix has a `Supervisor`, too.
+//!
+//! | task | take |
+//! |---|---|
+//! | start and stop | [`Config`], [`Supervisor::start`], [`Supervisor::until_ended`], [`Supervisor::stop`] |
+//! | name repositories and nodes | [`Target`], [`VirtualStorage`], [`RelativePath`], [`Storage`], [`NodeId`] |
+//! | create a repository | [`NewRepository`], [`Supervisor::repository_create`] |
+//! | write | [`Supervisor::route`] for a [`Primary`] and its [`NodeChannel`]; [`fencing::attach`]; [`Supervisor::acknowledge_quorum`] |
+//! | read from a replica | [`Supervisor::synced_node`] |
+//! | use your own actors | [`GetPrimary`] to [`Supervisor::elector`]; [`ConsensusChanged`], with each [`Verdict`], from [`Supervisor::subscribe`] |
+//! | handle errors | [`Error`] |
+//! | test | [`testing::TestBed`] for actors; the trait [`Manager`] and [`testing::MockManager`] for other code |
+//!
+//! # Modules for more
+//!
+//! | for | see |
+//! |---|---|
+//! | refusing stale writes in a storage node | [`fencing`] |
+//! | catching up and moving replicas | [`replication`], [`placement`], and [`node`] for nodes that copy them |
+//! | a database of your own | [`store`], with the tests in [`testing::store_suite`] |
+//! | other connections to the nodes | [`transport`] |
+//! | an exporter of metrics | [`telemetry`] |
+//! | single actors | [`actors`], [`messages`], [`testing::actors`] |
 //!
 //! [`rules`] has the types that these share. Without features only they are built. `postgres`, `sqlite`, `grpc`, `metrics` and `testing` add the parts of the
 //! same name.
@@ -100,20 +114,36 @@ pub mod transport;
 #[doc(hidden)]
 pub use support::blocking::elsewhere;
 
+#[doc(inline)]
+pub use crate::rules::{
+    election::{Primary, Target},
+    epoch::{Epoch, Generation},
+    health::{Consensus, Verdict},
+    ids::{NodeId, RelativePath, RepositoryId, Storage, VirtualStorage},
+};
+#[cfg(feature = "grpc")]
+#[doc(inline)]
+pub use crate::transport::grpc::NodeChannel;
 #[cfg(feature = "runtime")]
 #[doc(inline)]
 pub use crate::{
     config::{Config, ConfigError},
     error::Error,
     manager::{ConsistentStorages, Manager, PrimaryChanges, PrimaryEvent, RepositoryList, RoutedPrimary, Shard},
+    messages::{consensus::ConsensusChanged, election::GetPrimary},
+    store::NewRepository,
     supervisor::{
         CachedStorages, ClusterStatus, HealthClients, HealthMonitorHandle, MovedPrimaries, NodeVote, Ports, Supervisor,
-        SupervisorStatus, WriteTargets, Written, open_store, read_repository_states,
+        SupervisorStatus, WriteTargets, Written, open_store,
     },
 };
 
 #[cfg(feature = "grpc")]
+#[doc(hidden)]
 pub use crate::supervisor::check_start;
+#[cfg(feature = "runtime")]
+#[doc(hidden)]
+pub use crate::supervisor::read_repository_states;
 #[cfg(feature = "grpc")]
 #[doc(hidden)]
 pub use crate::supervisor::recovery::{

@@ -67,7 +67,14 @@ pub trait Manager<C: Clone>: Send + Sync {
             }
         })
     }
-    /// Acknowledges a write that was made under `primary`; see
+    /// Acknowledges a write that was made under `primary`, if a majority of the replicas has `applied` it; see
+    /// [`Supervisor::acknowledge_quorum`](crate::Supervisor::acknowledge_quorum). Default: [`Error::Unsupported`], because
+    /// [`Manager::acknowledge`] promises less.
+    fn acknowledge_quorum<'a>(&'a self, primary: &'a Primary, applied: &'a BTreeSet<Storage>) -> Reply<'a, Generation> {
+        let _ = (primary, applied);
+        Box::pin(ready(Err(Error::Unsupported("this manager does not acknowledge writes by quorum"))))
+    }
+    /// Acknowledges a write **even if only one replica has it**. Prefer [`Manager::acknowledge_quorum`], and see
     /// [`Supervisor::acknowledge`](crate::Supervisor::acknowledge). Default: [`Error::Unsupported`].
     fn acknowledge<'a>(&'a self, primary: &'a Primary, acknowledged: &'a BTreeSet<Storage>) -> Reply<'a, Generation> {
         let _ = (primary, acknowledged);

@@ -31,10 +31,12 @@ mod text;
 
 #[doc(hidden)] // For the router and the daemon.
 pub use crate::support::files::Watched;
+#[doc(hidden)] // For the router and the daemon.
 pub use crate::support::files::{Renewed, read_file, read_text_file};
 pub use database::{DatabaseConfig, DatabaseUrl};
 pub use environment::PREFIX;
 pub use error::{ConfigError, Problem};
+#[doc(hidden)] // For the manual.
 pub use page::reference;
 pub use secret::Secret;
 

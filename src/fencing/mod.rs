@@ -65,7 +65,7 @@ pub(crate) mod generated {
 }
 
 pub(crate) use announce::drain_writes;
-pub use announce::{AnnounceOptions, Announced, Reached, announce, hold, hold_writes, record_write};
+pub use announce::{AnnounceOptions, Announced, Reached, announce};
 pub use file::FileEpochStore;
 pub use guard::EpochGuard;
 pub use layer::{EXEMPT, FenceLayer, FenceMode, FenceService};
@@ -78,7 +78,12 @@ pub(crate) use metadata::{TOKEN_KEY, declared_kind};
 pub(crate) use refusal::refused;
 pub use refusal::{ERROR_DOMAIN, FenceRefusal};
 pub(crate) use server::{Description, describe};
-pub use server::{FenceReporter, FenceServer, latest_records, report, state};
+pub use server::{FenceReporter, FenceServer};
 pub use store::{EpochStore, EpochStoreError, FenceReport, Observed, StoreAnswer};
 pub use table::{Entry, EpochRecord, EpochTable};
 pub(crate) use token::{TokenCheck, TokenRefusal};
+#[doc(hidden)] // The supervisor's calls to a fence.
+pub use {
+    announce::{hold, hold_writes, record_write},
+    server::{latest_records, report, state},
+};

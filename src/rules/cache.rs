@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
 /// When a cached answer may be served.
+#[doc(hidden)]
 pub mod lookup {
     pub use super::{CacheTtls, Freshness, Source};
 }
@@ -23,6 +24,7 @@ pub mod in_flight {
     pub use super::{InFlightRead, InFlightReads, ReadRole};
 }
 /// What a change report covers, and access counts of a cache.
+#[doc(hidden)]
 pub mod replicas {
     pub use super::{Counts, Scope};
 }
@@ -159,6 +161,7 @@ impl Counts {
 
 /// A read in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct InFlightRead {
     target: Target,
     number: u64,
@@ -174,6 +177,7 @@ impl InFlightRead {
 
 /// Whether a caller reads or waits. `W` is a handle for waiting.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum ReadRole<W> {
     /// Read, then call [`InFlightReads::end`].
     Lead(InFlightRead),
@@ -183,6 +187,7 @@ pub enum ReadRole<W> {
 
 /// All reads in progress.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct InFlightReads<W> {
     open: BTreeMap<Target, (u64, W)>,
     last_number: u64,

@@ -113,8 +113,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// [`RoutedPrimary`](crate::RoutedPrimary) or [`PrimaryAnswer`](crate::messages::election::PrimaryAnswer).
     ///
     /// Finds the repository by its path if `primary` has no id, as with strategy `local`. Such primaries have no epoch
-    /// either, so their writes are refused outside of profile `praefect`. Errors: [`Error::RepositoryNotFound`], and
-    /// those of [`Supervisor::generation_increment`].
+    /// either, so their writes are refused outside of profile `praefect`.
+    ///
+    /// Errors: [`Error::RepositoryNotFound`]. [`Error::StaleEpoch`] if another primary was elected meanwhile: the write does not count.
+    /// [`Error::Refused`] with `OutdatedNodes` or `PrimaryNotAcknowledged`. After a timeout, a failure of the database or
+    /// [`Error::Contended`] the write may count: read the generation.
     pub async fn acknowledge(&self, primary: &Primary, acknowledged: &BTreeSet<Storage>) -> Result<Generation, Error> {
         let repository = match primary.repository {
             Some(repository) => repository,
@@ -129,10 +132,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Acknowledges a write by the repository's id and the fence of its primary; see [`Supervisor::acknowledge`].
     /// `acknowledged` are the storages that applied it, including the primary.
-    ///
-    /// Errors: [`Error::StaleEpoch`] if another primary was elected meanwhile: the write does not count.
-    /// [`Error::Refused`] with `OutdatedNodes` or `PrimaryNotAcknowledged`. After a timeout, a failure of the database or
-    /// [`Error::Contended`] the write may count: read the generation.
+    #[doc(hidden)]
     pub async fn generation_increment(
         &self,
         repository: RepositoryId,

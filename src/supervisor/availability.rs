@@ -17,6 +17,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Announces that a router of this supervisor acknowledges writes only with this quorum. The reports of all supervisors then
     /// assume it, instead of [the setting](Supervisor::write_quorum_set). It is stored in the background, and counts until
     /// [15 minutes](crate::rules::inspection::DEMAND_TTL) after this supervisor has stopped. Of several demands the strictest counts.
+    #[doc(hidden)]
     pub fn demand_write_quorum(&self, quorum: WriteQuorum) {
         self.inner.shared.demands.send_if_modified(|demands| demands.insert(quorum));
     }
@@ -29,6 +30,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Returns the write quorums of the cluster's routers, and the setting. Reads the database.
+    #[doc(hidden)]
     pub async fn write_demands(&self) -> Result<WriteDemands, Error> {
         let mut demands = match self.inner.store.operation_store() {
             Some(store) => self.within(store.write_demands()).await?,
@@ -47,6 +49,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Returns everything beside its own records that decides what clients can do with a repository. Reads the database.
+    #[doc(hidden)]
     pub async fn conditions(&self) -> Result<Conditions, Error> {
         let store = &self.inner.store;
         let storages = match store.inspection_store() {
@@ -72,13 +75,13 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         Ok(self.conditions().await?.assess(&state))
     }
 
-    /// Counts all repositories by whether they can be written or read. Costs as much as [`Supervisor::repository_states`].
+    /// Counts all repositories by whether they can be written or read. Costs as much as [`Supervisor::repositories_count`].
     pub async fn access_counts(&self) -> Result<AccessCounts, Error> {
         let states = self.repository_states().await?;
         Ok(self.conditions().await?.counts(&states))
     }
 
-    /// Predicts what changes if all of these nodes fail at once. Costs as much as [`Supervisor::repository_states`].
+    /// Predicts what changes if all of these nodes fail at once. Costs as much as [`Supervisor::repositories_count`].
     pub async fn what_if(&self, failing: &BTreeSet<NodeId>) -> Result<Impact, Error> {
         let states = self.repository_states().await?;
         Ok(self.conditions().await?.impact(failing, &states))

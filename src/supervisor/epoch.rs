@@ -31,6 +31,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns which nodes were asked whether the database has forgotten acknowledged writes or elections, as after the
     /// restore of an older backup, and what was found. A node that was not up since, or that keeps no records, may know
     /// more.
+    #[doc(hidden)]
     #[must_use]
     pub fn database_comparison(&self) -> DatabaseComparison {
         self.inner.shared.comparison.borrow().clone()
@@ -38,6 +39,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// The highest epoch that a node of this cluster has reported to this supervisor. `None`: no node has a fence, or
     /// none has accepted an epoch yet.
+    #[doc(hidden)]
     #[must_use]
     pub fn reported(&self) -> Option<Reported> {
         self.inner.shared.reported.borrow().clone()

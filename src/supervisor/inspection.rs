@@ -1,6 +1,6 @@
 //! What operators ask of a supervisor.
 
-use super::Supervisor;
+use super::{Supervisor, catalog::at_length};
 use crate::{
     error::Error,
     rules::{
@@ -9,10 +9,9 @@ use crate::{
         ids::{NodeId, SupervisorName},
         inspection::{ChangeSummary, Placement, WriteDemands},
     },
-    store::{COUNT_LIMIT, InspectionStore, Maintenance, Store, StoreError, SupervisorDetails, VacuumBlocker},
+    store::{InspectionStore, Maintenance, Store, StoreError, SupervisorDetails, VacuumBlocker},
 };
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::timeout;
 
 const UNSUPPORTED: Error = Error::Unsupported("this store has no `inspection_store`");
 
@@ -120,31 +119,32 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     ///
     /// [`availability`]: crate::rules::inspection::availability
     /// [`forecast`]: crate::rules::inspection::forecast
+    #[doc(hidden)]
     pub async fn placements(&self) -> Result<Vec<Placement>, Error> {
         let inspection = self.inspection()?;
         if let Some(placements) = self.indexed_placements().await? {
             return Ok(placements);
         }
         let Ok(_permit) = self.inner.counting.try_acquire() else { return Err(Error::Busy) };
-        let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
-        Ok(timeout(limit, inspection.placements()).await.map_err(|_| Error::Timeout(limit))??)
+        at_length(inspection.placements()).await
     }
 
     /// Returns the changes of primaries within this time, newest first. A failover of many repositories is one entry.
+    #[doc(hidden)]
     pub async fn recent_changes(&self, within: Duration) -> Result<Vec<ChangeSummary>, Error> {
-        let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
         let read = self.inspection()?.recent_changes(within);
-        Ok(timeout(limit, read).await.map_err(|_| Error::Timeout(limit))??)
+        at_length(read).await
     }
 
     /// Like [`Supervisor::recent_changes`], for changes at least `until` ago, however many entries that are.
+    #[doc(hidden)]
     pub async fn changes_between(&self, within: Duration, until: Duration) -> Result<Vec<ChangeSummary>, Error> {
-        let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
         let read = self.inspection()?.changes_between(within, until);
-        Ok(timeout(limit, read).await.map_err(|_| Error::Timeout(limit))??)
+        at_length(read).await
     }
 
     /// Returns the last error of the database; `None` while it answers. Reads memory.
+    #[doc(hidden)]
     #[must_use]
     pub fn database_error(&self) -> Option<String> {
         self.inner.shared.complaint.borrow().clone()
@@ -152,6 +152,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Returns the database servers that accept writes although they are out of date, such as a former primary that came
     /// back after a promotion: the reason by address. They are not used. Reads memory.
+    #[doc(hidden)]
     #[must_use]
     pub fn outdated_database_servers(&self) -> BTreeMap<String, String> {
         self.inner.store.outdated_servers()
@@ -160,6 +161,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns the oldest transaction that keeps the database from removing old versions of rows, if it has been open for at
     /// least `open_for`; some minutes are normal. Until it ends, reads of the database take longer and longer. `None` also
     /// for SQLite.
+    #[doc(hidden)]
     pub async fn vacuum_blocker(&self, open_for: Duration) -> Result<Option<VacuumBlocker>, Error> {
         self.within(self.inspection()?.vacuum_blocker(open_for)).await
     }

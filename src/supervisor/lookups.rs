@@ -99,6 +99,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Whether cached primaries are answered now, even if the database is down. `false` if none is cached.
+    #[doc(hidden)]
     #[must_use]
     pub fn answers_from_memory(&self) -> bool {
         self.inner.primaries.answers_without_database()
@@ -181,6 +182,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Replaces the source of random numbers that selects a node for each read. Default: the system's.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_random_source(mut self, random: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         self.random = Arc::new(random);
@@ -273,12 +275,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// The majority of a repository's up-to-date replicas, reachable or not. A new primary writes to at least one of so many. Errors: as for
     /// [`Supervisor::synced_nodes`].
+    #[doc(hidden)]
     pub async fn read_quorum(&self, target: &Target) -> Result<usize, Error> {
         Ok((self.storages.consistent_storages(target).await?.storages.len() / 2).saturating_add(1))
     }
 
     /// Returns when a storage no longer has all acknowledged writes of a repository, or the repository is gone. A stream that follows
     /// the writes at that storage would miss some.
+    #[doc(hidden)]
     pub async fn until_outdated(&self, target: &Target, storage: &Storage) {
         let mut changes = self.inner.synced.changes();
         loop {
@@ -306,6 +310,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// The healthy nodes from this supervisor's own view, as a watch channel.
+    #[doc(hidden)]
     #[must_use]
     pub fn watch_healthy_nodes(&self) -> watch::Receiver<Arc<BTreeSet<NodeId>>> {
         self.inner.shared.local.subscribe()
@@ -314,6 +319,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Opens another link to a node, whose connections belong to the caller's tokio runtime: traffic over it does not delay the
     /// supervisor's own thread. Its calls go on when the node is voted down; end them with
     /// [`HealthProbe::end_calls`](crate::transport::HealthProbe::end_calls). Open it again when the node's address or token has changed.
+    #[doc(hidden)]
     pub fn open_link(&self, node: &NodeHandle<C>) -> Result<Link<C>, DialError> {
         self.inner.transport.open(&node.address(), node.token().as_ref())
     }
@@ -347,12 +353,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// How far the caches may be behind the database. `None`: the change feed is interrupted, and [`Supervisor::synced_nodes`] may
     /// return what was known before.
+    #[doc(hidden)]
     #[must_use]
     pub fn feed_lag(&self) -> Option<Duration> {
         self.inner.synced.age()
     }
 
     /// Cache statistics of lookups of up-to-date storages, by virtual storage.
+    #[doc(hidden)]
     #[must_use]
     pub fn synced_counts(&self) -> BTreeMap<VirtualStorage, Counts> {
         self.inner.synced.counts()
@@ -387,6 +395,9 @@ impl<C: Clone + Send + Sync + 'static> Manager<C> for Supervisor<C> {
     }
     fn route_latest<'a>(&'a self, target: &'a Target) -> Reply<'a, RoutedPrimary<C>> {
         Box::pin(Supervisor::route_latest(self, target))
+    }
+    fn acknowledge_quorum<'a>(&'a self, primary: &'a Primary, applied: &'a BTreeSet<Storage>) -> Reply<'a, Generation> {
+        Box::pin(Supervisor::acknowledge_quorum(self, primary, applied))
     }
     fn acknowledge<'a>(&'a self, primary: &'a Primary, acknowledged: &'a BTreeSet<Storage>) -> Reply<'a, Generation> {
         Box::pin(Supervisor::acknowledge(self, primary, acknowledged))
@@ -426,7 +437,8 @@ impl Gate {
             state.inside = state.inside.saturating_add(usize::from(state.open));
             state.open
         });
-        entered.then_some(Inside(self))
+        // Built only if admitted, because dropping it ends a lookup.
+        entered.then(|| Inside(self))
     }
 
     /// Whether `close` was called.

@@ -67,6 +67,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// The remaining election penalties, as last read. A storage gets one when the quorum marks it unhealthy; it is
     /// then elected only if there is no other candidate. A penalty lasts 10 s, twice as long each time within 10
     /// minutes, and at most 10 minutes.
+    #[doc(hidden)]
     #[must_use]
     pub fn penalties(&self) -> BTreeMap<NodeId, Duration> {
         self.inner.shared.penalties.borrow().left()
@@ -115,13 +116,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// removed node can still be drained. A misspelled name would otherwise affect a later storage with that name.
     pub(super) async fn ensure_known_storage(&self, node: &NodeId) -> Result<(), Error> {
         let is_recorded = async || {
-            let recorded = self.within(self.inner.store.storages_recorded()).await?;
+            let recorded = super::catalog::at_length(self.inner.store.storages_recorded()).await?;
             Ok::<_, Error>(recorded.iter().any(|recorded| recorded.node == *node))
         };
         if self.node(node).is_some() || is_recorded().await? { Ok(()) } else { Err(Error::NodeNotFound(node.clone())) }
     }
 
     /// Changes a storage's priority or draining state; `None` keeps a value. Errors: see [`Supervisor::drain`].
+    #[doc(hidden)]
     pub async fn storage_update(&self, node: &NodeId, change: StorageChange) -> Result<(), Error> {
         self.ensure_known_storage(node).await?;
         let done = self.within(self.inner.store.storage_update(node, change)).await;
@@ -183,27 +185,32 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Returns the events of this time, at most the last 1,000. They are kept for 30 days.
+    #[doc(hidden)]
     pub async fn recent_events(&self, within: Duration) -> Result<Vec<ClusterEvent>, Error> {
         self.within(self.operation_store()?.recent_events(within)).await
     }
 
     /// Returns the operations that a search finds, newest first.
+    #[doc(hidden)]
     pub async fn operations_search(&self, search: &OperationSearch) -> Result<Vec<Operation>, Error> {
         self.within(self.operation_store()?.operations_search(search)).await
     }
 
     /// Records an operation before it begins. Returns the recorded one if its id is known, so that a repeated request acts
     /// once. Errors: [`Error::StoreUnavailable`].
+    #[doc(hidden)]
     pub async fn operation_begin(&self, new: &NewOperation) -> Result<Option<Operation>, Error> {
         self.within(self.operation_store()?.operation_begin(new)).await
     }
 
     /// Stores the result of an operation, as JSON. Errors: [`Error::StoreUnavailable`].
+    #[doc(hidden)]
     pub async fn operation_end(&self, id: &str, result: &str) -> Result<(), Error> {
         self.within(self.operation_store()?.operation_end(id, result)).await
     }
 
     /// Returns the last operations, newest first. `limit` is 1 to 1,000. Errors: [`Error::StoreUnavailable`].
+    #[doc(hidden)]
     pub async fn operations(&self, limit: u32) -> Result<Vec<Operation>, Error> {
         self.within(self.operation_store()?.operations(limit)).await
     }

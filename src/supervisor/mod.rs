@@ -64,7 +64,7 @@ use crate::{
     },
     rules::{
         election::Primary,
-        health::{Verdict, consensus::Consensus, recusal::RecusalReason, voter::RegistrationProblem},
+        health::{Verdict, consensus::Consensus, recusal::RecusalReason},
         ids::{ClusterId, EpochLogId, NodeId, SupervisorName, Voter},
     },
     store::Store,
@@ -210,6 +210,7 @@ impl Supervisor {
 
     /// Like [`Supervisor::start_with`], but gives up with [`Error::Stopped`] when `cancelled` resolves, as after a signal.
     /// Dropping the start instead may leave an SQLite database open until the process ends.
+    #[doc(hidden)]
     pub async fn start_until(
         cancelled: impl Future<Output = ()> + Send,
         config: Config,
@@ -357,6 +358,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Progress of this supervisor's bulk failover, by dead node, as a watch channel. A node is present only while the
     /// quorum considers it unhealthy. Always empty without bulk failover (`failover.settle_batch = 0`, other
     /// strategies, profile `praefect`). The work of other supervisors is visible only in the database.
+    #[doc(hidden)]
     #[must_use]
     pub fn bulk_failover(&self) -> watch::Receiver<BulkFailoverProgress> {
         self.inner.shared.settling.subscribe()
@@ -377,6 +379,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// The identity of the primary's epoch log that calls must name, as the database has it. A node with another log has lost its data,
     /// and refuses them. So for ten seconds after a loss was recorded it is still the former one, unless the primary was elected after the
     /// loss. `None`: the node has no fence, or its log is not recorded yet.
+    #[doc(hidden)]
     #[must_use]
     pub fn epoch_log(&self, primary: &Primary) -> Option<EpochLogId> {
         let node = NodeId::new(primary.virtual_storage.clone(), primary.storage.clone());
@@ -390,6 +393,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// The registration under which this supervisor votes; `None` while it has none.
+    #[doc(hidden)]
     #[must_use]
     pub fn voter(&self) -> Option<Voter> {
         self.inner.shared.voter.borrow().clone()
@@ -400,34 +404,6 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     #[must_use]
     pub fn recused(&self) -> Option<RecusalReason> {
         *self.inner.shared.recused.borrow()
-    }
-
-    /// Why this supervisor has stopped voting permanently; `None` while it runs. Normally this happens only after a
-    /// newer process has taken its name ([`Error::Superseded`]).
-    #[must_use]
-    pub fn ended(&self) -> Option<Error> {
-        self.inner.shared.ended.borrow().map(ended_error)
-    }
-
-    /// Whether [`Supervisor::stop`] was called. No new lookup is answered then.
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        self.inner.gate.is_closed()
-    }
-
-    /// Waits until this supervisor has ended, and returns the reason: [`Error::Stopped`] after [`Supervisor::stop`] and
-    /// after the last handle was dropped, otherwise that of [`Supervisor::ended`]. The future holds no handle, so it
-    /// does not keep the supervisor running.
-    pub fn until_ended(&self) -> impl Future<Output = Error> + Send + use<C> {
-        let (mut ended, mut stopped) = (self.inner.shared.ended.subscribe(), self.inner.stopped.subscribe());
-        async move {
-            tokio::select! {
-                biased;
-                Ok(end) = ended.wait_for(Option::is_some) => end.map_or(Error::Stopped, ended_error),
-                // Fails if the last handle was dropped.
-                _ = stopped.wait_for(|stopped| *stopped) => Error::Stopped,
-            }
-        }
     }
 
     /// The address at which an actor asks for primaries. The reply is that of [`Supervisor::lookup`]. It stays valid if the elector is
@@ -454,12 +430,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Where its metrics go.
+    #[doc(hidden)]
     #[must_use]
     pub fn meter(&self) -> &Meter {
         &self.inner.meter
     }
 
     /// Sends a heartbeat now (in profile `praefect`: starts a round), independent of the interval.
+    #[doc(hidden)]
     pub fn tick(&self) {
         self.inner.tick.try_send(Tick);
     }
@@ -471,14 +449,6 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             .ok()
             .and_then(Result::ok)
             .unwrap_or_default()
-    }
-}
-
-fn ended_error(end: RegistrationProblem) -> Error {
-    match end {
-        RegistrationProblem::NameInUse { held_by } => Error::NameInUse { held_by },
-        RegistrationProblem::Superseded { by } => Error::Superseded { by },
-        RegistrationProblem::Lapsed | RegistrationProblem::ClockStep { .. } => Error::Stopped,
     }
 }
 

@@ -61,6 +61,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// The configuration of the start or of the last reload, without the nodes that operators have added and removed.
+    #[doc(hidden)]
     pub async fn file_config(&self) -> Arc<Config> {
         Arc::clone(&self.inner.reloadable.lock().await.file)
     }
@@ -106,7 +107,7 @@ impl<C: Clone + Send + Sync + 'static> Inner<C> {
     ) -> Result<(), Error> {
         let mut parts = self.reloadable.lock().await;
         if let Some(end) = *self.shared.ended.borrow() {
-            return Err(super::ended_error(end));
+            return Err(super::stop::ended_error(end));
         }
         let current = Arc::clone(&self.config.borrow());
         let is_new_file = file.is_some();

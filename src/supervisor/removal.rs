@@ -26,6 +26,7 @@ pub(super) const LOST: Generation = Generation(-1);
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns the facts about a repository if [`Supervisor::remove_replica`] would remove its replica on this storage, and
     /// otherwise the error. Changes nothing.
+    #[doc(hidden)]
     pub async fn check_removal(
         &self,
         target: &Target,

@@ -171,6 +171,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// The replicas that were copied at least once and are still not up to date, in the whole cluster, oldest first. `limit` is at
     /// most 10,000.
+    #[doc(hidden)]
     pub async fn unfinished_copies(&self, limit: u32) -> Result<Vec<UnfinishedCopy>, Error> {
         let Some(store) = self.inner.store.replication_store() else { return Ok(Vec::new()) };
         self.within(store.replications_unfinished(limit.min(10_000))).await
@@ -178,6 +179,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Progress of the replication that was started last; `None`: none runs. See
     /// [`ReplicationHandle::progress`].
+    #[doc(hidden)]
     #[must_use]
     pub fn replication_progress(&self) -> Option<ReplicationProgress> {
         self.inner.replications.latest().map(|(state, _)| state.progress().borrow().clone())

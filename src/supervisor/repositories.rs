@@ -16,7 +16,7 @@ use crate::{
         sidecar::Claim,
     },
     store::{
-        Acknowledged, COUNT_LIMIT, Created, Deleted, ElectionSnapshot, NewRepository, Outcome, PrimaryChange, Refused,
+        Acknowledged, Created, Deleted, ElectionSnapshot, NewRepository, Outcome, PrimaryChange, Refused,
         RepositoriesCount, StoreError,
     },
     telemetry,
@@ -144,6 +144,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Deletes a repository that was created for a write which had no effect, unless another write has been acknowledged. Errors:
     /// [`Error::Refused`] with `FactsMoved` then; [`Error::RepositoryNotFound`].
+    #[doc(hidden)]
     pub async fn repository_discard(&self, repository: RepositoryId) -> Result<Deleted, Error> {
         self.ensure_database_current()?;
         self.invalidating(repository, || self.inner.store.repository_discard(repository)).await
@@ -219,6 +220,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Replaces a repository's assignments if its facts version is still `expected`. Empty: every configured storage.
+    #[doc(hidden)]
     pub async fn assignments_replace(
         &self,
         repository: RepositoryId,
@@ -248,6 +250,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Like [`Supervisor::replication_factor_set`], and ends the assignments to storages that are not configured, except in profile
     /// `praefect`. For a repository that has lost a node for good: it is under-replicated while that node is assigned.
+    #[doc(hidden)]
     pub async fn replication_factor_reset(&self, target: &Target, factor: u32) -> Result<BTreeSet<Storage>, Error> {
         self.assign(target, factor, self.takes_unfenced()).await
     }
@@ -310,16 +313,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Counts all repositories by primary, and those without any possible primary, and updates their metrics and that of a
     /// paused failover. The first call reads all repositories, later ones only what has changed. Call it about once a
-    /// minute, never in a scrape, which would delay health checks. Only one count runs at a time, for at most half a minute
-    /// ([`COUNT_LIMIT`], independent of `request_timeout`). Errors: [`Error::Busy`] while another one runs;
+    /// minute, never in a scrape, which would delay health checks. Only one count runs at a time. Each of its statements has
+    /// [`COUNT_LIMIT`](crate::store::COUNT_LIMIT), and after a failure the next count resumes.
+    /// Errors: [`Error::Busy`] while another one runs;
     /// [`Error::StoreUnavailable`] and [`Error::Timeout`], after which the metrics have no values instead of old ones.
     pub async fn repositories_count(&self) -> Result<Vec<RepositoriesCount>, Error> {
         let Ok(_permit) = self.inner.counting.try_acquire() else { return Err(Error::Busy) };
         let healthy = self.quorum_healthy();
-        // Slightly longer than the store's own limit, which gives a more specific error.
-        let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
-        let counts = tokio::time::timeout(limit, self.count_repositories(&healthy)).await;
-        let counts = counts.map_err(|_| Error::Timeout(limit)).flatten();
+        let counts = self.count_repositories(&healthy).await;
         if let Err(error) = &counts {
             telemetry::counting_failed(error);
         }
@@ -340,6 +341,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Like [`Supervisor::primary_history`], for changes at least `until` ago.
+    #[doc(hidden)]
     pub async fn primary_history_until(
         &self,
         repository: RepositoryId,
@@ -350,6 +352,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Whether this cluster accepts operations without a fence: only in profile `praefect`.
+    #[doc(hidden)]
     #[must_use]
     pub fn takes_unfenced(&self) -> bool {
         self.settings().policy == QuorumPolicy::Half

@@ -115,6 +115,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Like [`Supervisor::repositories`], from the first repository after this id on.
+    #[doc(hidden)]
     pub fn repositories_after(&self, virtual_storage: &VirtualStorage, after: Option<RepositoryId>) -> RepositoryList {
         if self.configured(virtual_storage).is_empty() {
             let error = Error::VirtualStorageNotFound(virtual_storage.clone());

@@ -81,6 +81,7 @@ pub struct TestBed {
     /// The database, which can be told to fail.
     pub store: Arc<MemoryStore>,
     pub(crate) shared: Arc<SharedState>,
+    notifier: Addr<Notifier>,
     storages: Vec<Storage>,
 }
 
@@ -109,14 +110,26 @@ impl TestBed {
 
         let (inbox, changes) = Inbox::start();
         let notifier = Notifier::new(Arc::clone(&shared), Subscribers::default()).start();
-        assert_eq!(notifier.send(Subscribe(inbox.recipient())).await, Ok(true));
 
-        let bed =
-            Self { health_manager, changes, store, shared, storages: storages.iter().copied().map(name).collect() };
+        let bed = Self {
+            health_manager,
+            changes,
+            store,
+            shared,
+            notifier,
+            storages: storages.iter().copied().map(name).collect(),
+        };
+        bed.subscribe(inbox).await;
         for storage in storages {
             bed.vote(storage, Opinion::Up).await;
         }
         bed
+    }
+
+    /// Subscribes your own actor, as [`Supervisor::subscribe`](crate::Supervisor::subscribe) does. The consensus is in its mailbox when
+    /// this returns, and each change when [`TestBed::vote`] returns.
+    pub async fn subscribe(&self, actor: impl Into<Recipient<ConsensusChanged>>) {
+        assert_eq!(self.notifier.send(Subscribe(actor.into())).await, Ok(true));
     }
 
     /// Reports a node as [`Opinion::Up`] or [`Opinion::Down`], and waits for that verdict.

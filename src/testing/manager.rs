@@ -54,6 +54,8 @@ pub enum RecordedCall {
     Repositories(VirtualStorage),
     /// [`Manager::until_ended`].
     UntilEnded,
+    /// [`Manager::acknowledge_quorum`].
+    AcknowledgeQuorum(Primary, BTreeSet<Storage>),
 }
 
 impl From<Call> for RecordedCall {
@@ -87,6 +89,7 @@ pub struct MockManager<C> {
     synced_node: Option<Answers<Target, NodeHandle<C>>>,
     route: Option<Answers<Target, RoutedPrimary<C>>>,
     acknowledge: Option<Answers<(Primary, BTreeSet<Storage>), Generation>>,
+    acknowledge_quorum: Option<Answers<(Primary, BTreeSet<Storage>), Generation>>,
     primary_changes: Option<Answers<Option<HistoryPosition>, PrimaryChanges>>,
     repositories: Option<Answers<VirtualStorage, RepositoryList>>,
     end: watch::Sender<Option<fn() -> Error>>,
@@ -105,6 +108,7 @@ impl<C: Clone + Send + Sync + 'static> MockManager<C> {
             synced_node: None,
             route: None,
             acknowledge: None,
+            acknowledge_quorum: None,
             primary_changes: None,
             repositories: None,
             end: watch::Sender::new(None),
@@ -148,6 +152,15 @@ impl<C: Clone + Send + Sync + 'static> MockManager<C> {
         answer: impl Fn(&Target) -> Result<RoutedPrimary<C>, Error> + Send + Sync + 'static,
     ) -> Self {
         self.route = Some(Box::new(answer));
+        self
+    }
+    /// Defines the answer of [`Manager::acknowledge_quorum`].
+    #[must_use]
+    pub fn on_acknowledge_quorum(
+        mut self,
+        answer: impl Fn(&Primary, &BTreeSet<Storage>) -> Result<Generation, Error> + Send + Sync + 'static,
+    ) -> Self {
+        self.acknowledge_quorum = Some(Box::new(move |(primary, applied)| answer(primary, applied)));
         self
     }
     /// Defines the answer of [`Manager::acknowledge`].
@@ -275,6 +288,10 @@ impl<C: Clone + Send + Sync + 'static> Manager<C> for MockManager<C> {
             None => self.answer_now(call, self.primary.as_ref(), target).and_then(|primary| self.with_node(primary)),
         };
         Box::pin(async { answer })
+    }
+    fn acknowledge_quorum<'a>(&'a self, primary: &'a Primary, applied: &'a BTreeSet<Storage>) -> Reply<'a, Generation> {
+        let call = RecordedCall::AcknowledgeQuorum(primary.clone(), applied.clone());
+        self.answer(call, self.acknowledge_quorum.as_ref(), &(primary.clone(), applied.clone()))
     }
     fn acknowledge<'a>(&'a self, primary: &'a Primary, acknowledged: &'a BTreeSet<Storage>) -> Reply<'a, Generation> {
         let asked = (primary.clone(), acknowledged.clone());

@@ -15,6 +15,8 @@ pub mod storage_node;
 pub mod store_suite;
 pub mod wait;
 
+pub use crate::rules::health::Opinion;
+pub use actors::TestBed;
 pub use manager::MockManager;
 pub use node::MockNode;
 

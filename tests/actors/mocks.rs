@@ -103,6 +103,7 @@ async fn a_mock_manager_answers_routes_writes_and_streams() {
     let manager = MockManager::new([MockNode::start(node("g1"), 1), MockNode::start(node("g2"), 2)])
         .on_primary(move |_| Ok(recorded.clone()))
         .on_acknowledge(|_, applied| Ok(Generation(applied.len().try_into().unwrap())))
+        .on_acknowledge_quorum(|_, _| Ok(Generation(7)))
         .on_primary_changes(|since| {
             let event = (HistoryPosition::new("8"), PrimaryEvent::Missed(HistoryGap::Expired));
             Ok(PrimaryChanges::new(since.unwrap().clone(), stream::iter([Ok(event)])))
@@ -113,6 +114,7 @@ async fn a_mock_manager_answers_routes_writes_and_streams() {
     assert_eq!(routed.connection(), 2, "from the answer of `primary`");
     let applied = BTreeSet::from([storage("g2")]);
     assert_eq!(asked.acknowledge(&routed, &applied).await.unwrap(), Generation(1));
+    assert_eq!(asked.acknowledge_quorum(&routed, &applied).await.unwrap(), Generation(7));
     let mut changes = asked.primary_changes(Some(&position)).await.unwrap();
     assert_eq!(changes.position(), &position);
     assert_eq!(changes.next().await.unwrap().unwrap(), PrimaryEvent::Missed(HistoryGap::Expired));
@@ -125,7 +127,8 @@ async fn a_mock_manager_answers_routes_writes_and_streams() {
     assert!(matches!(ended.await, Error::Busy));
     let calls = [
         RecordedCall::Route(path("r")),
-        RecordedCall::Acknowledge(primary, applied),
+        RecordedCall::Acknowledge(primary.clone(), applied.clone()),
+        RecordedCall::AcknowledgeQuorum(primary, applied),
         RecordedCall::PrimaryChanges(Some(position)),
         RecordedCall::Repositories(vs()),
         RecordedCall::UntilEnded,

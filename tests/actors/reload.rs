@@ -434,6 +434,8 @@ async fn a_stop_waits_for_a_running_lookup_until_its_timeout() {
     tokio::time::sleep(ms(100)).await;
     assert!(!stopping.is_finished(), "a lookup is running");
     assert!(matches!(one.primary(&path("r")).await, Err(Error::Stopped)), "new lookups are refused");
+    tokio::time::sleep(ms(100)).await;
+    assert!(!stopping.is_finished(), "a refused lookup counts as the end of the running one");
     world.store.release(StoreOp::ElectionFacts);
     assert_eq!(waiting.await.unwrap().unwrap().storage, storage("g1"), "it was answered");
     stopping.await.unwrap();

@@ -193,3 +193,15 @@ async fn writes_with_and_without_a_quorum_share_a_transaction() {
     assert!(single.iter().all(Result::is_ok) && counted.iter().all(|all| all.as_ref().unwrap()[0].is_ok()));
     assert_eq!(calls(&world.store, StoreOp::WritesAcknowledge) - before, 1, "all but the first write");
 }
+
+#[actix::test]
+async fn a_manager_refuses_a_single_copy_when_it_acknowledges_by_quorum() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    create(&one, "r", &["g1", "g2", "g3"], &[]).await;
+    let manager: &dyn quorate::Manager<u64> = &one;
+    let primary = manager.route(&path("r")).await.unwrap();
+    let alone = manager.acknowledge_quorum(&primary, &[storage("g1")].into()).await;
+    assert!(matches!(alone, Err(Error::TooFewCopies { .. })), "{alone:?}");
+    manager.acknowledge_quorum(&primary, &["g1", "g2"].map(storage).into()).await.unwrap();
+}

@@ -11,14 +11,19 @@ mod stalls;
 mod tests;
 mod totals;
 
-pub use changes::{ChangeGroup, ChangeSummary, merge, merge_groups};
-pub use conditions::{Assessment, Conditions, Elections, Obstacle, ReplicaRole};
+pub use changes::ChangeSummary;
+pub use conditions::{Assessment, Obstacle, ReplicaRole};
 pub use demands::{DEMAND_TTL, InvalidWriteQuorum, WriteDemands};
-pub use index::{RepositoryGroup, RepositoryIndex, RepositoryState};
-pub use placements::{Availability, Forecast, Placement, availability, forecast, forecast_of, forecasts};
-pub use totals::{AccessCounts, Impact, PlannedStop, StateCount};
+pub use index::{RepositoryGroup, RepositoryState};
+pub use placements::Placement;
+pub use totals::{AccessCounts, Impact};
 #[doc(hidden)]
 pub use {
+    changes::{ChangeGroup, merge, merge_groups},
+    conditions::{Conditions, Elections},
     index::Note,
+    index::RepositoryIndex,
+    placements::{Availability, Forecast, availability, forecast, forecast_of, forecasts},
     stalls::{SlowWork, Stall, UnservedCalls},
+    totals::{PlannedStop, StateCount},
 };

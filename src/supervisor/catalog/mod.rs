@@ -1,5 +1,6 @@
 //! All repositories: an index in memory, so that only changed ones are read again, and many new ones at once.
 
+mod reader;
 mod stalls;
 
 use super::{Supervisor, reload::on_another_thread};
@@ -9,94 +10,45 @@ use crate::{
     rules::{
         election::ElectionFacts,
         ids::{NodeId, RepositoryId, VirtualStorage},
-        inspection::{Note, Placement, RepositoryGroup, RepositoryIndex, RepositoryState, StateCount},
+        inspection::{Note, Placement, RepositoryIndex, RepositoryState, StateCount},
     },
     store::{
-        AddedRepository, COUNT_LIMIT, ChangedRepositories, FeedPosition, InspectionStore, ListedRepository,
-        NewRepository, Outcome, RepositoriesCount, RepositorySearch, StoreError, StoreErrorKind, StoreOp,
+        AddedRepository, Answer, InspectionStore, ListedRepository, NewRepository, Outcome, RepositoriesCount,
+        RepositorySearch, StoreError, StoreErrorKind, StoreOp,
     },
 };
+use reader::{Notes, READ_LIMIT, Reader, in_time, read_all, read_some};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 use tokio::{
-    sync::{Mutex, watch},
+    sync::{Mutex, OwnedMutexGuard, watch},
     time::timeout,
 };
 
-/// Number of repositories that are read at once when the index is built. The database sorts that many in memory.
-const PAGE: u32 = 20_000;
 /// Maximum number of repositories that one call adds.
 const ADDED_MAX: usize = 1_000;
-
-type Notes = BTreeMap<RepositoryId, Vec<Note>>;
 
 /// The states of all repositories, as far as they have been read.
 #[derive(Default)]
 pub(super) struct Catalog {
     index: watch::Sender<RepositoryIndex>,
-    /// Up to where the index has all changes, and the notes in it; `None`: it was never complete.
-    position: Arc<Mutex<Option<(FeedPosition, Notes)>>>,
+    /// Held by the one caller that reads the database.
+    reader: Arc<Mutex<Reader>>,
     routed_calls: stalls::RoutedCalls,
 }
 
 impl Catalog {
-    /// Reads what has changed, or everything. Returns whether the store knows what has changed. One caller reads, and the
-    /// others wait for it.
-    async fn refresh(
-        &self,
-        store: &dyn InspectionStore,
-        notes: impl Future<Output = Notes>,
-    ) -> Result<bool, StoreError> {
-        let mut position = self.position.lock().await;
-        let since = position.as_ref().map(|(since, _)| since);
-        let Some(changed) = store.repositories_changed(since).await? else { return Ok(false) };
-        let ChangedRepositories { position: next, repositories } = changed;
-        // After the changes, so that a new assignment is not counted without its move.
-        let notes = notes.await;
-        let ids: BTreeSet<RepositoryId> = if let Some((ids, (_, before))) = repositories.zip(position.as_ref()) {
-            let differing = before.keys().chain(notes.keys()).filter(|id| before.get(id) != notes.get(id));
-            ids.into_iter().chain(differing.copied()).collect()
-        } else {
-            // Changes during the read are found by the next one, because the position is from before.
-            *position = None;
-            self.index.send_replace(read_all(store).await?);
-            notes.keys().copied().collect()
-        };
-        if !ids.is_empty() {
-            let groups = read_some(store, &ids, &notes).await?;
-            self.index.send_modify(|index| index.update(ids, groups));
-        }
-        *position = Some((next, notes));
-        Ok(true)
+    /// Waits for the caller that reads now. Only this wait has a deadline as a whole: a reader goes on while it makes progress.
+    async fn reader(&self) -> Result<OwnedMutexGuard<Reader>, Error> {
+        timeout(READ_LIMIT, Arc::clone(&self.reader).lock_owned()).await.map_err(|_| Error::Timeout(READ_LIMIT))
     }
 }
 
-/// A later group overrides an earlier one.
-async fn read_some(
-    store: &dyn InspectionStore,
-    ids: &BTreeSet<RepositoryId>,
-    notes: &Notes,
-) -> Result<Vec<RepositoryGroup>, StoreError> {
-    let mut groups = store.repository_groups(ids).await?;
-    let each = groups.iter().flat_map(|group| group.repositories.iter().map(|id| (*id, &group.state)));
-    let apart =
-        each.filter_map(|(id, state)| Some(RepositoryGroup::new(state.clone().with_notes(notes.get(&id)?), vec![id])));
-    groups.extend(apart.collect::<Vec<_>>());
-    Ok(groups)
-}
-
-async fn read_all(store: &dyn InspectionStore) -> Result<RepositoryIndex, StoreError> {
-    let mut index = RepositoryIndex::default();
-    loop {
-        let groups = store.repository_groups_after(index.last(), PAGE).await?;
-        if groups.is_empty() {
-            return Ok(index);
-        }
-        index.update([], groups);
-    }
+/// Waits for a statement whose work grows with the repositories, so that `request_timeout` might never suffice.
+pub(super) async fn at_length<T>(statement: Answer<'_, T>) -> Result<T, Error> {
+    Ok(timeout(READ_LIMIT, statement).await.map_err(|_| Error::Timeout(READ_LIMIT))??)
 }
 
 /// Reads the states of all repositories from a database, without a supervisor. `config` has the nodes.
@@ -128,7 +80,7 @@ async fn read_states(
         let storages = configured.entry(placement.virtual_storage.clone()).or_default();
         RepositoryState::like(placement, storages)
     };
-    Ok(store.placements().await?.into_iter().map(state).collect())
+    Ok(in_time(store.placements()).await?.into_iter().map(state).collect())
 }
 
 /// Counts as [`CensusStore::repositories_count`](crate::store::CensusStore::repositories_count) does.
@@ -157,9 +109,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Brings the index up to date. `false`: the store has none.
     async fn refresh_catalog(&self) -> Result<bool, Error> {
         let Some(store) = self.inner.store.inspection_store() else { return Ok(false) };
-        let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
-        let refreshed = self.inner.catalog.refresh(store, Box::pin(self.notes()));
-        Ok(timeout(limit, refreshed).await.map_err(|_| Error::Timeout(limit))??)
+        let catalog = &self.inner.catalog;
+        Ok(catalog.reader().await?.refresh(store, &catalog.index, Box::pin(self.notes())).await?)
     }
 
     /// Goes over the current index on another thread. Meanwhile a refresh waits, without blocking its own thread.
@@ -168,13 +119,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         work: impl FnOnce(&RepositoryIndex) -> T + Send + 'static,
     ) -> Result<T, Error> {
         if !self.refresh_catalog().await? {
-            let index = self.within(read_all(self.inspection()?)).await?;
+            let index = read_all(self.inspection()?).await?;
             return on_another_thread(move || work(&index)).await;
         }
         let catalog = &self.inner.catalog;
-        let (position, index) = (Arc::clone(&catalog.position).lock_owned().await, catalog.index.subscribe());
+        let reader = catalog.reader().await?;
+        let index = catalog.index.subscribe();
         on_another_thread(move || {
-            let _position = position;
+            let _reader = reader;
             work(&index.borrow())
         })
         .await
@@ -219,21 +171,18 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns the states of all repositories, each with the number of repositories in it, for
     /// [`Conditions`](crate::rules::inspection::Conditions). The first call reads every repository, which takes some seconds for a
     /// million; later ones read only those that have changed, if the store can tell them.
+    #[doc(hidden)]
     pub async fn repository_states(&self) -> Result<Vec<StateCount>, Error> {
         if self.refresh_catalog().await? {
             return Ok(self.inner.catalog.index.borrow().states());
         }
-        let (store, config) = (self.inspection()?, self.config());
-        let limit = COUNT_LIMIT.saturating_add(Duration::from_secs(1));
-        let read = async {
-            // One read of all repositories at a time.
-            let _reading = self.inner.catalog.position.lock().await;
-            read_states(store, &config, &self.notes().await).await
-        };
-        Ok(timeout(limit, read).await.map_err(|_| Error::Timeout(limit))??)
+        // One read of all repositories at a time.
+        let _reader = self.inner.catalog.reader().await?;
+        Ok(read_states(self.inspection()?, &self.config(), &self.notes().await).await?)
     }
 
     /// Returns the current states of these repositories, without those that do not exist. Empty if the store does not know states.
+    #[doc(hidden)]
     pub async fn repository_states_of(
         &self,
         ids: &BTreeSet<RepositoryId>,
@@ -251,11 +200,12 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub(super) async fn count_repositories(&self, healthy: &BTreeSet<NodeId>) -> Result<Vec<RepositoriesCount>, Error> {
         match self.indexed_placements().await? {
             Some(placements) => Ok(count(&placements, healthy)),
-            None => Ok(self.inner.store.repositories_count(healthy).await?),
+            None => at_length(self.inner.store.repositories_count(healthy)).await,
         }
     }
 
     /// The nodes that the quorum considers healthy.
+    #[doc(hidden)]
     #[must_use]
     pub fn quorum_healthy(&self) -> BTreeSet<NodeId> {
         self.inner.shared.quorum_healthy()
@@ -264,6 +214,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns the next `limit` repositories whose state is wanted, in order of id. Each state is asked about once, and only
     /// repositories that have changed since the last call are read, so this is quick among millions. The first call reads
     /// all. `None`: the store has no index; use [`Supervisor::repositories_after`].
+    #[doc(hidden)]
     pub async fn repositories_in_state(
         &self,
         after: Option<RepositoryId>,
@@ -275,6 +226,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Returns these repositories with primary, epoch and replicas, at most 2,000, without those that do not exist.
+    #[doc(hidden)]
     pub async fn repositories_by_id(&self, ids: &BTreeSet<RepositoryId>) -> Result<Vec<ListedRepository>, Error> {
         let Some(store) = self.inner.store.epoch_log_store() else {
             return Err(Error::Unsupported("this store does not list chosen repositories"));
@@ -297,7 +249,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Creates up to 1,000 repositories of one virtual storage, each like [`Supervisor::repository_create`], in one
-    /// transaction. Repositories whose path exists stay as they are, so an interrupted import can be repeated. Ids are
+    /// transaction; SQLite commits every 100 ms, so that heartbeats go on.
+    /// Repositories whose path exists stay as they are, so an interrupted import can be repeated. Ids are
     /// chosen by the database. Errors: those of `repository_create`.
     pub async fn repositories_add(
         &self,
@@ -331,11 +284,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             }
         };
         let added = self.change(add).await?;
-        let created = added.iter().zip(&new).filter_map(|(added, new)| match added {
-            AddedRepository::Created { repository, .. } => Some((*repository, new)),
-            AddedRepository::Known { .. } => None,
-        });
-        self.queue_missing_replicas(virtual_storage, created.collect()).await;
+        // Also the known ones, because an interrupted call may have created them.
+        let ids = added.iter().map(
+            |(AddedRepository::Created { repository, .. } | AddedRepository::Known { repository, .. })| *repository,
+        );
+        self.queue_missing_replicas(virtual_storage, ids.zip(&new).collect()).await;
         Ok(added)
     }
 }

@@ -242,7 +242,7 @@ impl HealthMonitorHandle {
     pub async fn reload(&self, clients: &HealthClients, config: &Config) -> Result<(), Error> {
         let mut running = Arc::clone(&self.running).lock_owned().await;
         if let Some(end) = *self.shared.ended.borrow() {
-            return Err(super::ended_error(end));
+            return Err(super::stop::ended_error(end));
         }
         let config = relevant_config(config);
         let mut problems = problems(&config);

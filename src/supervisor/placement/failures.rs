@@ -84,12 +84,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Removes the moves from `pending` that may be rolled back now. It is idempotent.
     async fn store_successors(&self, pending: &mut BTreeSet<i64>) -> Result<(), Error> {
         let survey = self.survey().await?;
-        let mut moves = self.within(self.placement_store()?.moves_next(None, u32::MAX)).await?;
+        let mut moves = self.within(self.placement_store()?.moves_next(None, 0)).await?;
         moves.retain(|stored| stored.planned.reason == MoveReason::Factor && !stored.is_cancelled);
+        let repositories = moves.iter().map(|stored| stored.planned.repository).collect();
+        let mut factors = BTreeMap::new();
         // The last move of a repository leads to the factor that was asked for last.
-        moves.sort_by_key(|stored| stored.id);
-        let factors: BTreeMap<_, _> =
-            moves.iter().map(|stored| (stored.planned.repository, stored.planned.copies)).collect();
+        for (repository, factor) in self.within(self.placement_store()?.moves_factors(&repositories)).await? {
+            factors.insert(repository, u32::try_from(factor).unwrap_or(u32::MAX));
+        }
 
         let mut groups = BTreeMap::<_, BTreeMap<_, _>>::new();
         for stored in moves.iter().filter(|stored| pending.contains(&stored.id) && survey.has_other_target(stored)) {

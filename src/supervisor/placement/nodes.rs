@@ -54,6 +54,7 @@ impl Config {
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Checks [`Supervisor::add_node`], and returns whether it would change the node. Changes nothing.
+    #[doc(hidden)]
     pub async fn check_add_node(&self, node: &NodeId, address: &str) -> Result<bool, PlacementError> {
         self.placement_store()?;
         let (stored, file) = (self.read_placement().await?.nodes, self.file_config().await);
@@ -119,6 +120,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Checks [`Supervisor::remove_node`]. Changes nothing.
+    #[doc(hidden)]
     pub async fn check_remove_node(&self, node: &NodeId) -> Result<(), PlacementError> {
         if self.node(node).is_none() && self.forgotten_nodes(&node.virtual_storage).await?.contains(&node.storage) {
             return Ok(());

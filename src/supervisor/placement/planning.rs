@@ -11,6 +11,7 @@ use crate::{
             next_step, plan,
         },
     },
+    supervisor::catalog::at_length,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,6 +60,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Returns the moves that a rebalancing would make now. Start one with [`PlacementSettings::rebalance_once`]. Changes nothing.
     ///
     /// [`PlacementSettings::rebalance_once`]: crate::rules::placement::PlacementSettings::rebalance_once
+    #[doc(hidden)]
     pub async fn plan_rebalance(&self, of: &VirtualStorage) -> Result<Plan, PlacementError> {
         let (mut planned, unmeasured) =
             self.plan(&self.survey().await?, of, Wanted { rebalance: true, ..Wanted::default() }).await?;
@@ -155,7 +157,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     pub async fn cancel_moves(&self) -> Result<u64, Error> {
         self.placement_settings_update(|settings| settings.rebalance_once = false).await?;
         let reasons = [&MoveReason::REBALANCING[..], &[MoveReason::Operator, MoveReason::Factor]].concat();
-        self.within(self.placement_store()?.moves_cancel(&reasons, None, true)).await
+        at_length(self.placement_store()?.moves_cancel(&reasons, None, true)).await
     }
 
     /// If a node that knows sizes does not tell them, nothing is rebalanced, and the error is returned beside the plan. By count, the same

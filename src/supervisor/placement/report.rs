@@ -104,7 +104,7 @@ pub enum MoveState {
 }
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
-    /// Returns what moves, and what each node holds. Costs as much as [`Supervisor::repository_states`]. Errors: [`Error::Unsupported`]
+    /// Returns what moves, and what each node holds. Costs as much as [`Supervisor::repositories_count`]. Errors: [`Error::Unsupported`]
     /// where replicas do not move, and those of the database.
     pub async fn placement_report(&self) -> Result<PlacementReport, Error> {
         let (store, leaving) = (self.placement_store()?, self.inner.placement.leaving());

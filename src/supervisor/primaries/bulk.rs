@@ -157,7 +157,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Spreads the primaries of a virtual storage over its healthy storages, in proportion to their priorities. Moves as few
     /// as needed, a hundred at a time, and stops when a node fails. Writes to a repository wait while it is moved, if its
-    /// node has a fence. `progress` is called after each batch. Errors: those of [`Supervisor::placements`] and
+    /// node has a fence. `progress` is called after each batch. Errors: those of [`Supervisor::repositories_count`] and
     /// [`Supervisor::move_primaries`].
     pub async fn balance(
         &self,
@@ -229,6 +229,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Returns how many primaries [`Supervisor::balance`] would move from one storage to another.
+    #[doc(hidden)]
     pub async fn plan_balance(
         &self,
         virtual_storage: &VirtualStorage,

@@ -60,6 +60,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Like [`Supervisor::switchover`], for a repository that the caller has just read.
+    #[doc(hidden)]
     pub async fn switchover_from(
         &self,
         read: ElectionSnapshot,

@@ -46,12 +46,14 @@ const MEASUREMENT_MAX: Duration = Duration::from_secs(20);
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Whether this node is a [sidecar](https://docs.rs/quorate-sidecar). Known from its first health check on, also while it is down.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_sidecar(&self, node: &NodeId) -> bool {
         self.inner.shared.epoch_logs.is_of_sidecar(node)
     }
 
     /// Whether any configured node of this virtual storage is a sidecar.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_sidecars(&self, of: &VirtualStorage) -> bool {
         self.inner.sidecars.any_in(of)

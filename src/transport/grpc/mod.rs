@@ -58,7 +58,9 @@ mod write_coalescer;
 
 pub(crate) use abandoned::Abandoned;
 pub(crate) use calls_in_progress::CallsInProgress;
+#[doc(hidden)] // For the router and the sidecar.
 pub use classify::never_arrived;
+#[doc(hidden)] // For the router and the sidecar.
 pub use codec::{BytesCodec, BytesDecoder, BytesEncoder};
 pub use connection::Connection;
 #[doc(hidden)] // For the sidecar.
@@ -68,6 +70,7 @@ pub use hook::{CORRELATION_ID_KEY, Call, CallHook, Propagate, TraceParent};
 pub use network::Network;
 pub use relay::{RelayOptions, RelayedStream, relay, relay_with};
 pub use resolver::{Resolver, SystemResolver};
+#[doc(hidden)] // For the router and the sidecar.
 pub use timeout::{grpc_timeout, set_grpc_timeout};
 pub use tracking::{TrackErrors, Tracked, TrackedBody};
 #[doc(hidden)] // For the router and the sidecar.
