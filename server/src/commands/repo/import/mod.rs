@@ -1,8 +1,10 @@
 //! `repo import`: records many repositories.
 
 mod list;
+mod notes;
 mod placement;
 mod row;
+mod spool;
 #[cfg(test)]
 mod tests;
 
@@ -10,7 +12,7 @@ use crate::cli::{
     Cli, Exit, How, Trouble,
     change::confirm,
     client::Client,
-    print::{Printer, Rows as Table, decode, note, plain},
+    print::{Output, Printer, Rows as Table, decode, note, plain},
 };
 use clap::Args;
 use futures_util::{StreamExt, stream};
@@ -21,6 +23,7 @@ use quorate_server::{
     words::{count, number},
 };
 use serde::Serialize;
+use spool::Spool;
 use std::{
     collections::BTreeSet,
     io::{IsTerminal, Read, Write},
@@ -29,16 +32,12 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// Maximum size of a list, about 20 million repositories.
-const SIZE_MAX: u64 = 2 * 1_024 * 1_024 * 1_024;
 /// Number of repositories in a request.
 const BATCH_SIZE: usize = 1_000;
 /// Number of requests at a time.
 const CONCURRENCY: usize = 2;
 /// Number of repositories that `--dry-run` shows.
 const SHOWN: usize = 5;
-/// Number of notes about single lines that are printed.
-const NOTES_MAX: usize = 20;
 /// How long a request is retried while no supervisor responds.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -71,7 +70,7 @@ pub(crate) struct Import {
 }
 
 impl Import {
-    pub(crate) fn run(self, cli: &Cli) -> std::result::Result<Exit, Trouble> {
+    pub(crate) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
         cli.ask(async |client, printer| import(self, client, printer).await)
     }
 }
@@ -85,9 +84,10 @@ struct RefusedLine {
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Result {
+struct Imported {
     created: u64,
     known: u64,
+    /// Kept only for JSON. Other formats print their number.
     refused: Vec<RefusedLine>,
 }
 
@@ -96,23 +96,27 @@ fn wrong(file: &Path, error: &str) -> Trouble {
     Trouble::new(Exit::Usage, format!("{name}: {error}"))
 }
 
+/// The trouble with a temporary file.
+fn unreadable(error: String) -> Trouble {
+    Trouble::new(Exit::Wrong, error)
+}
+
+fn count_where(repositories: &mut Spool<Repository>, holds: impl Fn(&Repository) -> bool) -> Result<u64, Trouble> {
+    repositories.values().and_then(|all| all.map(|one| Ok(u64::from(holds(&one?)))).sum()).map_err(unreadable)
+}
+
 /// The repositories of the list, and notes about its lines.
-fn read(arguments: &Import) -> std::result::Result<(Vec<Repository>, Vec<String>), Trouble> {
+fn read(arguments: &Import) -> Result<(Spool<Repository>, Vec<String>), Trouble> {
     let Import { file, format, virtual_storage, replicas, new, ignored, .. } = arguments;
     let wrong = |error: String| wrong(file, &error);
-    let mut bytes = Vec::new();
     let source: Box<dyn Read> = if file.as_os_str() == "-" {
         Box::new(std::io::stdin().lock())
     } else {
         Box::new(std::fs::File::open(file).map_err(|error| wrong(error.to_string()))?)
     };
-    source.take(SIZE_MAX + 1).read_to_end(&mut bytes).map_err(|error| wrong(error.to_string()))?;
-    if bytes.len() as u64 > SIZE_MAX {
-        return Err(wrong("the list has more than 2 GiB: split it".to_owned()));
-    }
-    let mut list = list::read(bytes, *format, ignored).map_err(&wrong)?;
+    let mut list = list::read(source, *format, ignored).map_err(&wrong)?;
     // A failed export leaves an empty file.
-    if list.rows.is_empty() {
+    if list.rows.len() == 0 {
         return Err(wrong("there is no repository in it".to_owned()));
     }
     let defaults = Defaults {
@@ -121,24 +125,19 @@ fn read(arguments: &Import) -> std::result::Result<(Vec<Repository>, Vec<String>
         virtual_storage: virtual_storage.clone(),
     };
     let repositories = placement::place(list.rows, &defaults, &mut list.notes).map_err(wrong)?;
-    if let Some(more) = list.notes.len().checked_sub(NOTES_MAX).filter(|more| *more > 0) {
-        list.notes.truncate(NOTES_MAX);
-        list.notes.push(format!("{} about other lines", count(more as u64, "more note", "more notes")));
-    }
-    Ok((repositories, list.notes))
+    Ok((repositories, list.notes.into_lines()))
 }
 
 /// Deals with repositories for which nothing names a replica. They are recorded on all nodes, which is right only if they are new, or
 /// if there is one node.
 async fn check_unplaced(
-    repositories: &mut [Repository],
+    mut repositories: Spool<Repository>,
     Import { file, new, how, .. }: &Import,
     client: &Client,
-) -> std::result::Result<(), Trouble> {
-    let is_open = |one: &&mut Repository| one.replicas.is_empty() && (!new || one.primary.is_some());
-    let mut open = repositories.iter_mut().filter(is_open).peekable();
-    if open.peek().is_none() {
-        return Ok(());
+) -> Result<Spool<Repository>, Trouble> {
+    let is_open = |one: &Repository| one.replicas.is_empty() && (!new || one.primary.is_some());
+    if count_where(&mut repositories, is_open)? == 0 {
+        return Ok(repositories);
     }
     let nodes = match client.get("nodes").await {
         Err(_) if how.dry_run => Vec::new(),
@@ -149,13 +148,22 @@ async fn check_unplaced(
         nodes.iter().filter(is_there).map(|node| node.storage.clone()).collect()
     };
     if *new {
-        // For a supervisor a primary without replicas is the only node with the data.
-        open.for_each(|one| one.replicas = storages(one));
-        return Ok(());
+        let mut placed = Spool::default();
+        for one in repositories.values().map_err(unreadable)? {
+            let mut one = one.map_err(unreadable)?;
+            // For a supervisor a primary without replicas is the only node with the data.
+            if is_open(&one) {
+                one.replicas = storages(&one);
+            }
+            placed.push(&one).map_err(unreadable)?;
+        }
+        return Ok(placed);
     }
-    let mut unplaced = open.filter(|one| nodes.is_empty() || storages(one).len() > 1);
-    let Some(Repository { line, path, .. }) = unplaced.next() else { return Ok(()) };
-    let others = match unplaced.count() as u64 {
+
+    let is_unplaced = |one: &Repository| is_open(one) && (nodes.is_empty() || storages(one).len() > 1);
+    let first = repositories.values().map_err(unreadable)?.find(|one| one.as_ref().map_or(true, is_unplaced));
+    let Some(Repository { line, path, .. }) = first.transpose().map_err(unreadable)? else { return Ok(repositories) };
+    let others = match count_where(&mut repositories, is_unplaced)? - 1 {
         0 => String::new(),
         others => format!(" and of {}", count(others, "other repository", "other repositories")),
     };
@@ -167,10 +175,10 @@ async fn check_unplaced(
 }
 
 /// What will happen, for the question.
-fn plan(repositories: &[Repository], mut details: Vec<String>) -> (String, Vec<String>) {
-    let having = |replicas: usize| repositories.iter().filter(|one| one.replicas.len() == replicas).count() as u64;
+fn plan(repositories: &mut Spool<Repository>, mut details: Vec<String>) -> Result<(String, Vec<String>), Trouble> {
+    let on_one_node = count_where(repositories, |one| one.replicas.len() == 1)?;
     let all = repositories.len() as u64;
-    let listed = match having(0) {
+    let listed = match count_where(repositories, |one| one.replicas.is_empty())? {
         0 => "with up-to-date replicas on the named nodes only".to_owned(),
         new if new == all => "with replicas on all nodes".to_owned(),
         new => format!("{} with replicas on all nodes, the others on the named nodes only", number(new)),
@@ -179,21 +187,23 @@ fn plan(repositories: &[Repository], mut details: Vec<String>) -> (String, Vec<S
         "{} will be recorded, {listed}. Known ones stay as they are. Other nodes replace what they have of them by a copy.",
         count(all, "repository", "repositories")
     );
-    if having(1) > 0 {
+    if on_one_node > 0 {
         details.push(format!(
             "{} on a single node, and cannot be written while it is down, until a copy exists elsewhere",
-            count(having(1), "repository is", "repositories are")
+            count(on_one_node, "repository is", "repositories are")
         ));
     }
-    (text, details)
+    Ok((text, details))
 }
 
-async fn import(arguments: Import, client: &Client, printer: &Printer) -> std::result::Result<Exit, Trouble> {
-    let (mut repositories, notes) = read(&arguments)?;
-    check_unplaced(&mut repositories, &arguments, client).await?;
-    let ((text, details), how) = (plan(&repositories, notes), arguments.how);
+async fn import(arguments: Import, client: &Client, printer: &Printer) -> Result<Exit, Trouble> {
+    let (repositories, notes) = read(&arguments)?;
+    let mut repositories = check_unplaced(repositories, &arguments, client).await?;
+    let (text, details) = plan(&mut repositories, notes)?;
+    let how = arguments.how;
     if how.dry_run {
-        let first = repositories.iter().take(SHOWN).map(Repository::to_string);
+        let first = repositories.values().and_then(|all| all.take(SHOWN).map(|one| Ok(one?.to_string())).collect());
+        let first: Vec<String> = first.map_err(unreadable)?;
         let lines = [text].into_iter().chain(details).chain(first).map(|line| plain(&line) + "\n");
         printer.write(&lines.collect::<String>())?;
         return Ok(Exit::Well);
@@ -204,13 +214,17 @@ async fn import(arguments: Import, client: &Client, printer: &Printer) -> std::r
         confirm(&text, &details, client).await?;
     }
     let (total, began) = (repositories.len(), Instant::now());
-    let mut result = Result::default();
-    let batches = batches(repositories, how.reason.as_deref());
-    let sent = batches.into_iter().map(|(rows, request)| async move { (send(&request, client).await, rows) });
+    let mut result = Imported::default();
+    let mut refusals = 0;
+    let reason = how.reason.as_deref();
+    let sent = batches(repositories.values().map_err(unreadable)?).map(|rows| async move {
+        let rows = rows.map_err(unreadable)?;
+        Ok::<_, Trouble>((send(&request(&rows, reason), client).await, rows))
+    });
     let mut sent = stream::iter(sent).buffered(CONCURRENCY);
     let (mut done, shows) = (0, std::io::stderr().is_terminal());
     let is_own_virtual_storage = |one: &Repository| one.virtual_storage != arguments.virtual_storage;
-    while let Some((report, rows)) = sent.next().await {
+    while let Some((report, rows)) = sent.next().await.transpose()? {
         let report = match report {
             // Its virtual storage does not exist.
             Err(trouble) if trouble.exit == Exit::Usage && rows.iter().any(is_own_virtual_storage) => {
@@ -226,7 +240,10 @@ async fn import(arguments: Import, client: &Client, printer: &Printer) -> std::r
         for refused in report.refused {
             let Some(Repository { line, path, .. }) = rows.get(refused.index) else { continue };
             note(&format!("line {line}: {path}: {}", refused.error));
-            result.refused.push(RefusedLine { line: *line, path: path.clone(), error: refused.error });
+            refusals += 1;
+            if matches!(printer.output, Output::Json | Output::Jsonl) {
+                result.refused.push(RefusedLine { line: *line, path: path.clone(), error: refused.error });
+            }
         }
         if shows {
             let each_second = done as f64 / began.elapsed().as_secs_f64().max(0.001);
@@ -238,31 +255,38 @@ async fn import(arguments: Import, client: &Client, printer: &Printer) -> std::r
     if shows {
         let _ = write!(std::io::stderr(), "\r\u{1b}[K");
     }
-    let exit = if result.refused.is_empty() { Exit::Well } else { Exit::Wrong };
-    print(result, printer)?;
-    Ok(exit)
+    print(result, refusals, printer)?;
+    Ok(Exit::well_if(refusals == 0))
 }
 
-/// Requests for the repositories, each for one virtual storage.
-fn batches(repositories: Vec<Repository>, reason: Option<&str>) -> Vec<(Vec<Repository>, FullImport)> {
-    let mut batches: Vec<(Vec<Repository>, FullImport)> = Vec::new();
-    for one in repositories {
-        let Repository { path, replica_path, virtual_storage, replicas, primary, .. } = one.clone();
-        let new = NewRepository { path, replicas: replicas.into_iter().collect(), primary };
-        let new = FullNewRepository::new(new, replica_path);
-        match batches.last_mut() {
-            Some((known, request)) if known.len() < BATCH_SIZE && request.virtual_storage == virtual_storage => {
-                known.push(one);
-                request.repositories.push(new);
+/// Groups consecutive repositories of one virtual storage.
+fn batches(
+    repositories: impl Iterator<Item = Result<Repository, String>>,
+) -> impl Iterator<Item = Result<Vec<Repository>, String>> {
+    let mut rest = repositories.peekable();
+    std::iter::from_fn(move || {
+        Some(rest.next()?.map(|first| {
+            let mut batch = vec![first];
+            while batch.len() < BATCH_SIZE
+                && let Some(Ok(next)) = rest
+                    .next_if(|next| next.as_ref().is_ok_and(|next| next.virtual_storage == batch[0].virtual_storage))
+            {
+                batch.push(next);
             }
-            _ => batches.push((vec![one], FullImport::new(virtual_storage, vec![new], reason.map(str::to_owned)))),
-        }
-    }
-    batches
+            batch
+        }))
+    })
+}
+
+fn request(batch: &[Repository], reason: Option<&str>) -> FullImport {
+    let new = batch.iter().cloned().map(|Repository { path, replica_path, replicas, primary, .. }| {
+        FullNewRepository::new(NewRepository { path, replicas: replicas.into_iter().collect(), primary }, replica_path)
+    });
+    FullImport::new(batch[0].virtual_storage.clone(), new.collect(), reason.map(str::to_owned))
 }
 
 /// Sends a request until a supervisor has answered. Repeated, it finds what it has recorded before.
-async fn send(request: &FullImport, client: &Client) -> std::result::Result<ImportReport, Trouble> {
+async fn send(request: &FullImport, client: &Client) -> Result<ImportReport, Trouble> {
     let began = Instant::now();
     loop {
         match client.post("repositories", request).await {
@@ -273,20 +297,15 @@ async fn send(request: &FullImport, client: &Client) -> std::result::Result<Impo
     }
 }
 
-fn print(result: Result, printer: &Printer) -> std::result::Result<(), Trouble> {
+fn print(result: Imported, refused: u64, printer: &Printer) -> Result<(), Trouble> {
+    let Imported { created, known, .. } = result;
     let answer = Answer { v: VERSION, from: String::new(), source: Source::Database, age_ms: 0, data: result };
     let answer = serde_json::to_vec(&answer).map_err(|error| Trouble::new(Exit::Wrong, error.to_string()))?;
-    let number = |of: &serde_json::Value| of.as_u64().unwrap_or(0);
-    let counts = |answer: &Answer<serde_json::Value>| {
-        let refused = answer.data["refused"].as_array().map_or(0, Vec::len) as u64;
-        [number(&answer.data["created"]), number(&answer.data["known"]), refused]
-    };
-    let rows = |answer: &Answer<serde_json::Value>| Table {
+    let rows = |_: &Answer<serde_json::Value>| Table {
         header: vec!["RECORDED", "KNOWN", "REFUSED"],
-        rows: vec![counts(answer).map(|count| count.to_string()).into()],
+        rows: vec![[created, known, refused].map(|count| count.to_string()).into()],
     };
-    let text = |answer: &Answer<serde_json::Value>, _| {
-        let [created, known, refused] = counts(answer);
+    let text = |_: &Answer<serde_json::Value>, _| {
         let mut text = format!("{} recorded.", count(created, "repository was", "repositories were"));
         if known > 0 {
             text += &format!(" {} recorded already.", count(known, "was", "were"));

@@ -3,11 +3,9 @@
 //! A replica that is recorded as up to date can become primary, and the others then replace their data by its own. So only what
 //! the list or the operator says has the data is recorded. The other replicas are missing, and are copied.
 
-use super::row::Row;
-use std::{
-    collections::{BTreeSet, HashMap},
-    fmt,
-};
+use super::{notes::Notes, row::Row, spool::Spool};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fmt};
 
 /// What the operator says about rows that name no replicas.
 #[derive(Debug, Default)]
@@ -20,7 +18,7 @@ pub(super) struct Defaults {
 }
 
 /// A repository to record.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Repository {
     /// Its first line in the list.
     pub(super) line: usize,
@@ -51,25 +49,28 @@ fn joined(names: &BTreeSet<String>) -> String {
 }
 
 /// The repositories in the order of the list. `notes` gets what the operator should know.
-pub(super) fn place(rows: Vec<Row>, defaults: &Defaults, notes: &mut Vec<String>) -> Result<Vec<Repository>, String> {
-    check_ids(&rows)?;
-    let (mut groups, mut positions) = (Vec::<Vec<Row>>::new(), HashMap::new());
-    for mut row in rows {
-        row.virtual_storage = row.virtual_storage.or_else(|| defaults.virtual_storage.clone());
-        let position = *positions.entry((row.virtual_storage.clone(), row.path.clone())).or_insert(groups.len());
-        match groups.get_mut(position) {
-            Some(group) => group.push(row),
-            None => groups.push(vec![row]),
-        }
-    }
-    groups.iter().map(|rows| repository(rows, defaults, notes)).collect()
+pub(super) fn place(mut rows: Spool<Row>, defaults: &Defaults, notes: &mut Notes) -> Result<Spool<Repository>, String> {
+    rows.for_each_group(|row| row.id, |rows| check_id(&rows))?;
+
+    let completed =
+        |row: Row| Row { virtual_storage: row.virtual_storage.or_else(|| defaults.virtual_storage.clone()), ..row };
+    let name = |row| {
+        let Row { virtual_storage, path, .. } = completed(row);
+        Some((virtual_storage, path))
+    };
+    let mut repositories = Spool::default();
+    rows.for_each_group(name, |rows| {
+        let rows: Vec<Row> = rows.into_iter().map(completed).collect();
+        repositories.push(&repository(&rows, defaults, notes)?)
+    })?;
+    Ok(repositories)
 }
 
 /// A replica that missed a rename has the old path in Praefect's table, and would become a repository of its own.
-fn check_ids(rows: &[Row]) -> Result<(), String> {
-    let mut seen = HashMap::new();
-    for row in rows.iter().filter(|row| row.id.is_some()) {
-        let first = *seen.entry(&row.id).or_insert(row);
+/// `rows`: all with one id.
+fn check_id(rows: &[Row]) -> Result<(), String> {
+    let first = &rows[0];
+    for row in rows {
         if (&first.path, &first.virtual_storage) != (&row.path, &row.virtual_storage) {
             return Err(format!(
                 "line {}: {} has the same repository_id as {} in line {}, but another path or virtual storage: correct it, or remove \
@@ -93,7 +94,7 @@ fn agreed(rows: &[Row], field: fn(&Row) -> &Option<String>) -> Result<Option<Str
 }
 
 /// `rows`: all of one repository, at least one.
-fn repository(rows: &[Row], defaults: &Defaults, notes: &mut Vec<String>) -> Result<Repository, String> {
+fn repository(rows: &[Row], defaults: &Defaults, notes: &mut Notes) -> Result<Repository, String> {
     let Row { line, path, virtual_storage, .. } = &rows[0];
     let wrong = |what: String| format!("line {line}: {path}: {what}");
     let mut own = rows.iter().filter(|row| row.storage.is_none());

@@ -1,5 +1,6 @@
 //! What the columns of a list mean. A column that is not known here may say where the data is, so it is never skipped unasked.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// The meaning of a column of a table, or of a field of JSON.
@@ -107,7 +108,7 @@ impl Cell {
 }
 
 /// One row of a list, as it is written there.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Row {
     pub(super) line: usize,
     pub(super) path: String,

@@ -10,9 +10,9 @@ fn with(text: impl AsRef<[u8]>, options: &[(&str, &str)]) -> Result<Vec<String>,
     };
     let format = values("--format").pop().map_or(Ok(Format::Auto), |name| clap::ValueEnum::from_str(&name, false))?;
     let defaults = Defaults { replicas: values("--replica").into_iter().collect(), ..Defaults::default() };
-    let mut list = list::read(text.as_ref().to_vec(), format, &values("--ignore-column"))?;
-    let placed = place(list.rows, &defaults, &mut list.notes)?;
-    Ok(placed.iter().map(ToString::to_string).chain(list.notes).collect())
+    let mut list = list::read(text.as_ref(), format, &values("--ignore-column"))?;
+    let mut placed = place(list.rows, &defaults, &mut list.notes)?;
+    placed.values()?.map(|one| Ok(one?.to_string())).chain(list.notes.into_lines().into_iter().map(Ok)).collect()
 }
 
 fn read(text: &str) -> Vec<String> {
@@ -189,4 +189,24 @@ fn what_could_be_misread_is_refused_by_line() {
     }
     assert!(with(b"a\n\xe4\n", &[]).unwrap_err().starts_with("line 2 is not UTF-8"));
     refused("a\0b\0", &["NUL"]);
+}
+
+#[test]
+fn characters_and_line_breaks_survive_the_ends_of_chunks() {
+    for width in (32_760..32_769).chain(65_526..65_535) {
+        let text = format!("\u{feff}{}𝄞\r\nb\u{1a}", " ".repeat(width));
+        let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        assert_eq!(read(&text), ["line 1: 𝄞", "line 2: b"]);
+        assert_eq!(with(wide, &[]).unwrap(), read(&text));
+    }
+    assert!(with(&"a\n𝄞".as_bytes()[..4], &[]).unwrap_err().starts_with("line 2 is not UTF-8"));
+}
+
+#[test]
+fn distant_rows_of_a_list_that_outgrows_the_memory_are_joined() {
+    let path = |number: usize| format!("{number:01000}");
+    let rows = |node| (0..4_300).map(move |number| format!("{},{node},1\n", path(number)));
+    let text: String = rows("g1").chain(rows("g2").rev()).collect();
+    let expected = (0..4_300).map(|number| format!("line {}: {} on g1 g2", number + 2, path(number)));
+    assert!(read(&format!("path,storage,generation\n{text}")).into_iter().eq(expected));
 }

@@ -6,10 +6,16 @@ mod json;
 mod lines;
 mod own;
 mod table;
+mod text;
 
-use super::row::{Row, name_of};
+use super::{
+    notes::Notes,
+    row::{Row, name_of},
+    spool::Spool,
+};
 use clap::ValueEnum;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, io::Read};
+use text::Text;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -24,55 +30,31 @@ pub(crate) enum Format {
 }
 
 /// A line that is not blank, with its number from 1 on.
-type Line<'a> = (usize, &'a str);
+type Line = (usize, String);
 
 /// What was read so far.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct List {
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Spool<Row>,
     /// What was skipped.
-    pub(super) notes: Vec<String>,
+    pub(super) notes: Notes,
     /// The columns that the operator wants to be skipped.
     ignored: BTreeSet<String>,
 }
 
-/// Decodes a text as editors and spreadsheets save it, with `\n` at the end of each line.
-fn decoded(bytes: Vec<u8>) -> Result<String, String> {
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes[2..].as_chunks();
-        let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-        text.ok().filter(|_| rest.is_empty()).ok_or_else(|| "the text is not valid UTF-16".to_owned())
-    };
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
-        _ => String::from_utf8(bytes).map_err(|error| {
-            let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-            format!("line {line} is not UTF-8, but probably Latin-1 or another old encoding: save the file as UTF-8")
-        }),
-    }?;
-    if text.contains('\0') {
-        return Err("the text has NUL characters: save it as UTF-8, with a line break after each repository".to_owned());
-    }
-    // Each of several concatenated files may begin with a byte order mark. DOS programs end theirs with Ctrl-Z.
-    let text = text.trim_start_matches('\u{feff}').trim_end_matches('\u{1a}');
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n"))
-}
-
-pub(super) fn read(bytes: Vec<u8>, format: Format, ignored: &[String]) -> Result<List, String> {
-    let text = decoded(bytes)?;
-    let lines: Vec<Line<'_>> = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()).collect();
+pub(super) fn read(source: impl Read, format: Format, ignored: &[String]) -> Result<List, String> {
+    let mut text = Text::decode(source)?;
+    let head = text.head()?;
     let mut list = List { ignored: ignored.iter().map(|name| name_of(name)).collect(), ..List::default() };
     match format {
-        Format::Lines => list.rows = lines.iter().map(lines::row).collect(),
-        Format::Json => json::read(&text, &mut list)?,
-        Format::Auto if json::is_json(&lines) => json::read(&text, &mut list)?,
-        _ if own::is_own(&lines) => own::read(&lines, &mut list)?,
-        _ if dump::is_dump(&lines) => dump::read(&lines, &mut list)?,
-        Format::Auto | Format::Csv => match table::header(&lines, format)? {
-            Some(header) => table::read(&lines, header, &mut list)?,
-            None if format == Format::Auto => lines::read(&lines, &mut list)?,
+        Format::Lines => text.lines()?.try_for_each(|line| list.rows.push(&lines::row(line?)))?,
+        Format::Json => json::read(&mut text, &mut list)?,
+        Format::Auto if json::is_json(&head) => json::read(&mut text, &mut list)?,
+        _ if own::is_own(&head) => own::read(&mut text, &mut list)?,
+        _ if dump::is_dump(&head) => dump::read(&mut text, &mut list)?,
+        Format::Auto | Format::Csv => match table::header(&head, &mut text, format)? {
+            Some(header) => table::read(&head, &mut text, header, &mut list)?,
+            None if format == Format::Auto => lines::read(&mut text, &mut list)?,
             None => return Err("no line names the columns: add a first line such as path,replicas,primary".to_owned()),
         },
     }
@@ -108,14 +90,21 @@ fn is_summary(path: &str, is_last: bool) -> bool {
 }
 
 impl List {
-    fn skip(&mut self, (number, text): Line<'_>, what: &str) {
+    fn skip(&mut self, (number, text): (usize, &str), what: &str) {
         self.notes.push(format!("line {number} is skipped as {what}: {}", text.trim()));
     }
 
     /// The lines that are no comments and no frame. Checks the number of rows that a footer states.
-    fn content<'a>(&mut self, lines: &[Line<'a>], header: Option<&str>) -> Result<Vec<Line<'a>>, String> {
-        let (mut content, mut counted) = (Vec::new(), 0);
-        for &(number, text) in lines {
+    fn content(
+        &mut self,
+        lines: impl Iterator<Item = Result<Line, String>>,
+        header: Option<&str>,
+    ) -> Result<Spool<Line>, String> {
+        let mut content = Spool::<Line>::default();
+        let mut counted = 0;
+        for line in lines {
+            let (number, text) = line?;
+            let text = text.as_str();
             if is_rule(text) {
             } else if is_comment(text) {
                 self.skip((number, text), "a comment");
@@ -137,7 +126,7 @@ impl List {
                 }
                 counted = content.len();
             } else {
-                content.push((number, text));
+                content.push(&(number, text.to_owned()))?;
             }
         }
         Ok(content)

@@ -1,6 +1,6 @@
 //! What `quorate repo list` prints as `table` and as `tsv`. Neither has quoting, and both escape invisible characters.
 
-use super::{Line, List};
+use super::{Line, List, Text};
 use crate::{
     cli::print::{plain, text_of_cell},
     commands::repo::import::row::Row,
@@ -28,22 +28,26 @@ fn is_header(text: &str) -> bool {
     text == EMPTY || words.clone().eq(TABLE_HEADER) || words.chain(["NOTES"]).eq(TABLE_HEADER)
 }
 
-pub(super) fn is_own(lines: &[Line<'_>]) -> bool {
+pub(super) fn is_own(lines: &[Line]) -> bool {
     lines.first().is_some_and(|(_, text)| is_header(text))
 }
 
-pub(super) fn read(lines: &[Line<'_>], list: &mut List) -> Result<(), String> {
-    // The outputs of several commands may follow each other.
-    for &(line, text) in lines.iter().filter(|(_, text)| !is_header(text)) {
-        let cells = if text.contains('\t') { of_tsv(text) } else { of_table(text) };
+pub(super) fn read(text: &mut Text, list: &mut List) -> Result<(), String> {
+    for line in text.lines()? {
+        let (line, text) = line?;
+        // The outputs of several commands may follow each other.
+        if is_header(&text) {
+            continue;
+        }
+        let cells = if text.contains('\t') { of_tsv(&text) } else { of_table(&text) };
         let [path, primary, up_to_date] = cells.ok_or_else(|| {
             format!("line {line} is no whole row of `quorate repo list`: export the list again with -o tsv or -o jsonl")
         })?;
-        list.rows.push(Row {
+        list.rows.push(&Row {
             primary: Some(primary).filter(|name| !name.is_empty()),
             up_to_date: Some(up_to_date.split_whitespace().map(str::to_owned).collect()),
             ..Row::of_path(line, path)
-        });
+        })?;
     }
     Ok(())
 }
