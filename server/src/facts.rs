@@ -106,6 +106,8 @@ pub struct Facts {
     pub stalls_age: Duration,
     /// The age of the oldest part that is being read again.
     pub superseded_age: Duration,
+    /// The names of the parts that were never read, or whose last result is too old to go by.
+    pub unread: Vec<&'static str>,
 }
 
 impl Facts {

@@ -56,7 +56,8 @@ pub(super) async fn list<C: Clone + Send + Sync + 'static>(
     let Selection { virtual_storage, node, after } = selection.into_inner();
     let of = target::virtual_storage(virtual_storage.as_deref(), &api.supervisor)?;
     let node = node.map(|node| target::node(&node, Some(of.as_str()), &api.supervisor)).transpose()?;
-    let read = api.read(move |supervisor| async move { search(&supervisor, &of, node.as_ref(), after).await });
+    let read =
+        api.read(&request, move |supervisor| async move { search(&supervisor, &of, node.as_ref(), after).await });
     read.await
 }
 

@@ -159,7 +159,7 @@ pub(super) async fn by_id<C: Clone + Send + Sync + 'static>(
     let (limit, after) = (page_size(limit)?, after.map(RepositoryId));
     let filter = Filter::new(&api.supervisor, virtual_storage.as_deref(), [primary, node])?;
     let filter = Filter { state, access, under_replicated, ..filter };
-    api.read(move |at| async move {
+    api.read(&request, move |at| async move {
         let conditions = at.conditions().await?;
         match at.repositories_in_state(after, limit, filter.finder(&conditions)).await? {
             Some(ids) => {
@@ -214,7 +214,7 @@ pub(super) async fn by_path<C: Clone + Send + Sync + 'static>(
     let filter = Filter { state, access, under_replicated, ..filter };
     let mut search = RepositorySearch::new(filter.of.clone(), u32::try_from(limit).unwrap_or(u32::MAX));
     (search.pattern, search.after) = (pattern, after);
-    api.read(move |supervisor| async move { find(&supervisor, &filter, search, limit).await }).await
+    api.read(&request, move |supervisor| async move { find(&supervisor, &filter, search, limit).await }).await
 }
 
 async fn find<C: Clone + Send + Sync + 'static>(

@@ -22,7 +22,7 @@ pub use openapi::describe;
 
 use crate::{
     access::{self, Access, Caller, Role},
-    model::{Answer, Source, VERSION},
+    model::{Answer, Source, TIMEOUT_HEADER, VERSION},
     observer::{Observer, Snapshot},
     operations::{Jobs, measure_backups},
     probes::EventLoop,
@@ -37,18 +37,18 @@ use futures_util::TryFutureExt;
 use quorate::{Supervisor, telemetry::prometheus::Registry};
 use quorate_router::{Router, background::Background};
 use serde::Serialize;
-use std::{io, sync::Arc, time::Duration};
+use std::{io, ops::RangeInclusive, sync::Arc, time::Duration};
 use tokio::{
     sync::Semaphore,
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 
-/// Maximum time for a read of the database. The command line waits for three seconds in all.
-const READ_MAX: Duration = Duration::from_millis(2_500);
-/// Maximum number of requests that read the database at once.
+/// The range of clients' timeouts that reads of the database go by. The start is the CLI's default.
+const CLIENT_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::from_secs(60);
+/// The part of a client's timeout that is left for the response, so that it learns the reason of a failure.
+const RESPONSE_TIME: Duration = Duration::from_millis(500);
+/// Maximum number of requests that read the database at once. The others wait for a third of their timeout.
 const READS_MAX: usize = 4;
-/// How long the others wait.
-const READ_QUEUE_MAX: Duration = Duration::from_secs(1);
 
 /// The API of one supervisor. Clones share its state: create it once, and a scope in each worker.
 #[derive(Clone)]
@@ -123,16 +123,24 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
 
     /// Answers with what a call reads from the database. Only a few calls run at once, and their answers are written on
     /// the same thread, so that lookups and the supervisor find workers and database free.
-    async fn read<T, F>(&self, call: impl FnOnce(Supervisor<C>) -> F) -> Result<HttpResponse, Refusal>
+    async fn read<T, F>(
+        &self,
+        request: &HttpRequest,
+        call: impl FnOnce(Supervisor<C>) -> F,
+    ) -> Result<HttpResponse, Refusal>
     where
         T: Serialize + Send + 'static,
         F: Future<Output = Result<T, quorate::Error>> + Send + 'static,
     {
-        self.read_or_refuse(|supervisor| call(supervisor).map_err(Refusal::from)).await
+        self.read_or_refuse(request, |supervisor| call(supervisor).map_err(Refusal::from)).await
     }
 
     /// Like [`Api::read`], for a call that has refusals of its own.
-    async fn read_or_refuse<T, F>(&self, call: impl FnOnce(Supervisor<C>) -> F) -> Result<HttpResponse, Refusal>
+    async fn read_or_refuse<T, F>(
+        &self,
+        request: &HttpRequest,
+        call: impl FnOnce(Supervisor<C>) -> F,
+    ) -> Result<HttpResponse, Refusal>
     where
         T: Serialize + Send + 'static,
         F: Future<Output = Result<T, Refusal>> + Send + 'static,
@@ -140,8 +148,9 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
         if let Some(error) = self.supervisor.database_error() {
             return Err(Refusal::unavailable(format!("the database does not answer: {error}")));
         }
-        let began = Instant::now();
-        let permit = timeout(READ_QUEUE_MAX, Arc::clone(&self.reading).acquire_owned()).await;
+        let limit = client_timeout(request)?;
+        let deadline = Instant::now() + limit - RESPONSE_TIME;
+        let permit = timeout(limit / 3, Arc::clone(&self.reading).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return Err(Refusal::busy()) };
         let (call, from) = (call(self.supervisor.clone()), self.name());
         let answer = self.observer.reads.run(async move {
@@ -151,8 +160,13 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
             let answer = Answer { v: VERSION, from, source: Source::Database, age_ms: 0, data };
             Ok::<_, Refusal>(text::to_json(&answer))
         });
-        let silent = |_| Refusal::unavailable("the database does not answer in time");
-        let answer = timeout(READ_MAX.saturating_sub(began.elapsed()), answer).await.map_err(silent)?;
+        let silent = |_| {
+            Refusal::unavailable(format!(
+                "the database does not answer in time: the timeout is {limit:?}, and --timeout allows up to {:?}",
+                CLIENT_TIMEOUTS.end()
+            ))
+        };
+        let answer = timeout_at(deadline, answer).await.map_err(silent)?;
         let answer = answer.ok_or_else(|| Refusal::unavailable("the supervisor is stopping"))??;
         let answer = answer.map_err(|error| Refusal::unavailable(error.to_string()))?;
         Ok(response::written(&mut HttpResponse::Ok(), [answer.into()]))
@@ -174,6 +188,17 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
     fn answer<T: Serialize>(&self, source: Source, age: Duration, data: T) -> HttpResponse {
         json(&Answer { v: VERSION, from: self.name(), source, age_ms: millis(age), data })
     }
+}
+
+/// How long the client says that it waits, within [`CLIENT_TIMEOUTS`].
+fn client_timeout(request: &HttpRequest) -> Result<Duration, Refusal> {
+    let Some(value) = request.headers().get(TIMEOUT_HEADER) else { return Ok(*CLIENT_TIMEOUTS.start()) };
+    let millis = value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
+        Refusal::invalid(format!(
+            "{TIMEOUT_HEADER} {value:?} is not allowed: it must be a whole number of milliseconds"
+        ))
+    })?;
+    Ok(Duration::from_millis(millis).clamp(*CLIENT_TIMEOUTS.start(), *CLIENT_TIMEOUTS.end()))
 }
 
 fn json<T: Serialize>(answer: &Answer<T>) -> HttpResponse {

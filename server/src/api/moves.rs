@@ -13,7 +13,7 @@ pub(super) async fn moves<C: Clone + Send + Sync + 'static>(
     request: HttpRequest,
 ) -> Result<HttpResponse, Refusal> {
     api.admit(&request, Role::Viewer)?;
-    let read = api.read(|supervisor| async move {
+    let read = api.read(&request, |supervisor| async move {
         let (report, copies) = (supervisor.placement_report().await?, supervisor.unfinished_copies(COPIES).await?);
         Ok(placement(&report, &copies, &supervisor.sidecar_reports()))
     });

@@ -75,7 +75,7 @@ pub(super) async fn list<C: Clone + Send + Sync + 'static>(
     request: HttpRequest,
 ) -> Result<HttpResponse, Refusal> {
     api.admit(&request, Role::Viewer)?;
-    let read = api.read(move |supervisor| async move {
+    let read = api.read(&request, move |supervisor| async move {
         Ok(supervisor.operations(LISTED).await?.iter().filter_map(record).collect::<Vec<_>>())
     });
     read.await

@@ -112,7 +112,8 @@ pub(super) async fn what_if<C: Clone + Send + Sync + 'static>(
 ) -> Answered {
     let state = api.recent(&request).await?;
     let overview = &state.built.data.overview;
-    if overview.status.repositories.is_none() {
+    let is_stale = overview.database.answers && state.built.data.unread.iter().any(|part| part == "repositories");
+    if overview.status.repositories.is_none() || is_stale {
         return Err(Refusal::unavailable("the repositories have not been counted yet"));
     }
     if let Some(zone) = &failing.zone {

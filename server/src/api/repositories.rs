@@ -42,7 +42,7 @@ pub(super) async fn primary<C: Clone + Send + Sync + 'static>(
     if let Some(known) = api.supervisor.primary_now(&target) {
         return Ok(answered(&api, &known));
     }
-    let read = api.read(move |supervisor| async move {
+    let read = api.read(&request, move |supervisor| async move {
         let primary = recorded(&supervisor, &target).await?;
         Ok(target::primary(&primary, &supervisor))
     });
@@ -167,7 +167,7 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
 ) -> Answered {
     api.admit(&request, Role::Viewer)?;
     let target = wanted.target(&api.supervisor)?;
-    let read = api.read(move |supervisor| async move {
+    let read = api.read(&request, move |supervisor| async move {
         let snapshot = supervisor.repository(&target).await?;
         let last = supervisor.primary_history(snapshot.facts.repository, 1).await?.pop();
         let pause = match supervisor.maintenance().await {

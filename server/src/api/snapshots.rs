@@ -56,7 +56,7 @@ pub(super) async fn last<C: Clone + Send + Sync + 'static>(
     request: HttpRequest,
 ) -> Result<HttpResponse, Refusal> {
     api.admit(&request, Role::Viewer)?;
-    api.read(|supervisor| async move { last_backups(&supervisor).await }).await
+    api.read(&request, |supervisor| async move { last_backups(&supervisor).await }).await
 }
 
 /// `GET /api/v1/snapshot`

@@ -18,7 +18,10 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use quorate::config::{Secret, Watched};
 use quorate_server::access::{SUDO_USER_HEADER, TOKEN_HEADER};
-use quorate_server::model::Failure;
+use quorate_server::{
+    model::{Failure, TIMEOUT_HEADER},
+    words::millis,
+};
 use rustls::pki_types::ServerName;
 use serde::Serialize;
 use std::{
@@ -169,6 +172,7 @@ impl Client {
             let left = deadline.saturating_duration_since(Instant::now());
             let share = if others == 0 { left } else { NEXT_AFTER.min(left / (others + 1)) };
             let until = Instant::now() + share;
+            headers.insert(TIMEOUT_HEADER, millis(left).into());
             let path = format!("/api/v1/{path}");
             let body = Body::new(Full::new(body.clone()).map_err(|never| match never {}));
             let mut sent = pin!(self.send(server, (method, &path), body, headers.clone()));

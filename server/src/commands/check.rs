@@ -48,7 +48,7 @@ impl Check {
 struct Finding {
     what: &'static str,
     ok: bool,
-    /// Whether this cannot be known. Nothing is wrong then.
+    /// Whether this is not known. With `ok` it cannot be known, and nothing is wrong; without, the supervisor has not read it yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unknown: bool,
     detail: String,
@@ -82,6 +82,10 @@ async fn check(client: &Client, printer: &Printer, arguments: &Check) -> Result<
     let sidecars = nodes.data.iter().filter(|node| node.version.is_some() && node.programs.is_none());
     checks.extend(digests(&Vec::from_iter(sidecars.map(|node| (node.node.storage.as_str(), node.has_digest)))));
     checks.push(records);
+    let mut unread: Vec<&str> = state.data.unread.iter().map(String::as_str).collect();
+    // Supervisors up to 0.1.5 name no unread parts.
+    unread.extend(state.data.overview.status.repositories.is_none().then_some("repositories"));
+    mark_unread(&mut checks, &unread);
     let exit = if checks.iter().all(|check| check.ok) { Exit::Well } else { Exit::Wrong };
     let rows = rows(&checks);
     match printer.output {
@@ -96,11 +100,31 @@ async fn check(client: &Client, printer: &Printer, arguments: &Check) -> Result<
     Ok(exit)
 }
 
+/// Fails the checks that rest on a part which the supervisor has not read.
+fn mark_unread(checks: &mut Vec<Finding>, unread: &[&str]) {
+    let parts = [
+        ("repositories", "repositories"),
+        ("redundancy", "repositories"),
+        ("old transactions", "history"),
+        ("placement", "placement"),
+        ("database records", "recovery"),
+    ];
+    for (what, _) in parts.into_iter().filter(|(_, part)| unread.contains(part)) {
+        let unknown =
+            Finding { what, ok: false, unknown: true, detail: "still being read from the database".to_owned() };
+        match checks.iter_mut().find(|check| check.what == what) {
+            Some(check) if check.ok => *check = unknown,
+            Some(_) => {}
+            None => checks.push(unknown),
+        }
+    }
+}
+
 fn rows(of: &[Finding]) -> Rows {
     let row = |check: &Finding| {
         let result = match check {
-            Finding { ok: false, .. } => "WRONG",
             Finding { unknown: true, .. } => "unknown",
+            Finding { ok: false, .. } => "WRONG",
             Finding { .. } => "ok",
         };
         vec![check.what.to_owned(), result.to_owned(), check.detail.clone()]
@@ -274,6 +298,16 @@ fn named(nodes: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_is_unread_is_not_ok_and_what_is_wrong_stays_so() {
+        let finding = |what, ok| Finding { what, ok, unknown: false, detail: String::new() };
+        let mut checks = vec![finding("nodes", true), finding("repositories", true), finding("redundancy", false)];
+        mark_unread(&mut checks, &["repositories", "placement"]);
+        let shown: Vec<String> = rows(&checks).rows.iter().map(|row| row[..2].join(" ")).collect();
+        assert_eq!(shown, ["nodes ok", "repositories unknown", "redundancy WRONG", "placement unknown"]);
+        assert!(checks[1..].iter().all(|check| !check.ok));
+    }
 
     #[test]
     fn guessed_methods_are_listed_without_failing_the_check() {

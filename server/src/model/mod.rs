@@ -46,6 +46,9 @@ use utoipa::ToSchema;
 
 /// The version of all responses.
 pub const VERSION: u32 = 1;
+/// The request header in which a client says for how many milliseconds it waits.
+#[doc(hidden)]
+pub const TIMEOUT_HEADER: &str = "quorate-timeout-ms";
 
 /// Every response, with its origin.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -279,6 +282,9 @@ pub struct FullOverview {
     /// What moves, and what each node holds; `null` until it has been read, and where replicas do not move.
     #[serde(default)]
     pub placement: Option<Placement>,
+    /// The parts that have not been read lately, and may hide problems: `repositories`, `history`, `placement`, `recovery`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<String>,
 }
 
 impl FullOverview {

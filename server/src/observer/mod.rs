@@ -4,6 +4,7 @@
 //! does not depend on the number of requests. It has a thread of its own, with a lower priority than the supervisor's.
 
 mod reader;
+mod repeated;
 
 use crate::{
     facts::Facts,
@@ -99,6 +100,7 @@ impl Snapshot {
     /// Whether this can answer a request of this time, after the cluster changed at `changed`.
     fn is_fresh(&self, asked: Instant, changed: Changed) -> bool {
         match self.built.complete_until {
+            _ if self.is_partial() => false,
             Some(until) => {
                 until.votes >= changed.verdict
                     && self.shows(changed.operation)
@@ -107,6 +109,11 @@ impl Snapshot {
             // The database cannot be read, and the answer says so.
             None => self.at + FRESH >= asked,
         }
+    }
+
+    /// Whether parts are missing although the database responds.
+    fn is_partial(&self) -> bool {
+        self.built.data.overview.database.answers && !self.built.data.unread.is_empty()
     }
 
     fn is_from_before_idling(&self) -> bool {
@@ -156,9 +163,9 @@ impl Observer {
         let mut latest = self.latest.clone();
         let (is_recent, patience) = {
             let last = latest.borrow();
-            let shows_all = last
-                .as_ref()
-                .is_some_and(|it| it.shows(self.changed.borrow().operation) && !it.is_from_before_idling());
+            let shows_all = last.as_ref().is_some_and(|it| {
+                it.shows(self.changed.borrow().operation) && !it.is_from_before_idling() && !it.is_partial()
+            });
             (is_fresh(&last), if shows_all { PATIENCE.0 } else { PATIENCE.1 })
         };
         if !is_recent {

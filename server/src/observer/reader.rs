@@ -1,5 +1,6 @@
 //! Reads the facts: from memory each time, from the database as often as they can change.
 
+use super::repeated::{OF_A_LONG_READ, OF_A_SHORT_READ, RepeatedRead, STALE};
 use crate::facts::{CompleteUntil, DAY, Facts, NodeFacts, Timed, outdated_servers, vacuum_blocker};
 use crate::overview::programs;
 use crate::overview::stalls;
@@ -19,23 +20,16 @@ use quorate::{
 use quorate_router::Waiting;
 use std::{
     collections::BTreeMap,
-    future::Future,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 use tokio::{
     sync::{Mutex, Notify, watch},
-    task::JoinHandle,
     time::{Instant, timeout},
 };
 
 /// Maximum number of nodes whose probe results are read. With more, only those of unhealthy nodes are.
 const PROBED_MAX: usize = 300;
-/// Minimum time between two reads of the same part.
-const INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a read, as a multiple of its duration, so that it takes a limited part of the database's time.
-const OF_A_LONG_READ: Pauses = Pauses { usual: 20, outdated: 3 };
-const OF_A_SHORT_READ: Pauses = Pauses { usual: 1, outdated: 1 };
 /// Number of operations that are read.
 const OPERATIONS: u32 = 100;
 /// Number of unfinished copies that are read.
@@ -62,107 +56,6 @@ impl Changed {
 
 /// The calls that wait in the router beside the supervisor, if there is one.
 pub(super) type WatchedRouter = Arc<OnceLock<Arc<Waiting>>>;
-
-#[derive(Clone, Copy)]
-struct Pauses {
-    /// After a complete result.
-    usual: u32,
-    /// After a result that was outdated at its end, or that is needed at once.
-    outdated: u32,
-}
-
-/// A slow read of the database, which runs beside the others.
-struct RepeatedRead<T> {
-    /// The last result, and when its read began.
-    value: Option<(Instant, T)>,
-    reading: Option<(Instant, JoinHandle<Result<T, quorate::Error>>)>,
-    due: Instant,
-    /// When an outdated result is read again.
-    soonest: Instant,
-    /// What was read before this time is outdated.
-    expired: Instant,
-    pauses: Pauses,
-}
-
-impl<T: Clone + Send + 'static> RepeatedRead<T> {
-    fn new(pauses: Pauses) -> Self {
-        let now = Instant::now();
-        Self { value: None, reading: None, due: now, soonest: now, expired: now, pauses }
-    }
-
-    /// Starts the read if it is due.
-    fn start(
-        &mut self,
-        finished: &Arc<Notify>,
-        read: impl Future<Output = Result<T, quorate::Error>> + Send + 'static,
-    ) {
-        if self.reading.is_some() || Instant::now() < self.due {
-            return;
-        }
-        let (began, finished) = (Instant::now(), Arc::clone(finished));
-        let reading = tokio::spawn(async move {
-            let answer = read.await;
-            finished.notify_one();
-            answer
-        });
-        self.reading = Some((began, reading));
-    }
-
-    /// Takes the result of the read, if it ends within this time.
-    async fn take(&mut self, patience: Duration) {
-        let Some((began, reading)) = &mut self.reading else { return };
-        let began = *began;
-        let Ok(answer) = timeout(patience, reading).await else { return };
-        let took = began.elapsed();
-        (self.reading, self.due) = (None, Instant::now() + INTERVAL);
-        match answer {
-            Ok(Ok(value)) => {
-                self.value = Some((began, value));
-                self.soonest = Instant::now() + took.saturating_mul(self.pauses.outdated);
-                self.due = if began < self.expired {
-                    self.soonest
-                } else {
-                    (began + INTERVAL).max(Instant::now() + took.saturating_mul(self.pauses.usual))
-                };
-            }
-            // The supervisor has logged that, and each answer says it.
-            Ok(Err(error)) if error.is_retryable() => {}
-            Ok(Err(error)) => tracing::warn!(%error, "a part of the overview cannot be read"),
-            Err(error) => tracing::warn!(%error, "a part of the overview cannot be read"),
-        }
-    }
-
-    /// Reads again soon, because the result has changed. A read in progress may have missed the change.
-    fn expire(&mut self) {
-        self.expired = Instant::now();
-        self.due = self.due.min(self.soonest);
-    }
-
-    /// The same if the last result is one that does not last.
-    fn expire_if(&mut self, is_changing: impl Fn(&T) -> bool) {
-        if self.value.as_ref().is_some_and(|(_, value)| is_changing(value)) {
-            self.expire();
-        }
-    }
-
-    /// When the last successful read began.
-    fn began(&self) -> Option<Instant> {
-        self.value.as_ref().map(|(began, _)| *began)
-    }
-
-    fn age(&self) -> Duration {
-        self.began().map_or(Duration::ZERO, |began| began.elapsed())
-    }
-
-    /// The age of the last result, if a newer one is on its way.
-    fn superseded_age(&self) -> Duration {
-        if self.reading.is_some() { self.age() } else { Duration::ZERO }
-    }
-
-    fn timed(&self) -> Option<Timed<T>> {
-        self.value.as_ref().map(|(at, value)| Timed { value: value.clone(), age: at.elapsed() })
-    }
-}
 
 #[derive(Clone)]
 struct Changes {
@@ -343,7 +236,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             cluster: cluster.map(|Timed { value: (value, _), age }| Timed { value, age }),
             settings: Some(self.supervisor.settings()),
             states: self.states.timed(),
-            states_outdated: self.states.began().is_some_and(|began| began < self.states.expired),
+            states_outdated: self.states.is_outdated(),
             operations: changes.as_ref().map(|read| read.value.operations.clone()).unwrap_or_default(),
             vacuum_blocker: changes.as_ref().and_then(|read| read.value.vacuum_blocker.as_ref()).map(vacuum_blocker),
             changes: changes.map(|Timed { value, age }| Timed { value: value.primaries, age }),
@@ -366,7 +259,21 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             stalls_age: self.stalls.age(),
             stalls: self.stalls.timed().map(|read| read.value).unwrap_or_default(),
             superseded_age: self.states.superseded_age().max(self.placement.superseded_age()),
+            unread: self.unread(),
         }
+    }
+
+    fn unread(&self) -> Vec<&'static str> {
+        // Counts promise that writes succeed, so old ones do not stand in for a slow read either.
+        let is_uncounted =
+            self.cluster.is_unknown() || self.states.is_unknown() || self.states.superseded_age() > STALE;
+        let parts = [
+            ("repositories", is_uncounted),
+            ("history", self.changes.is_unknown()),
+            ("placement", self.placement.is_unknown()),
+            ("recovery", self.unrecovered.is_unknown()),
+        ];
+        parts.into_iter().filter(|(_, is_unknown)| *is_unknown).map(|(name, _)| name).collect()
     }
 
     async fn nodes(&mut self) -> Vec<NodeFacts> {
@@ -403,57 +310,5 @@ async fn operations<C: Clone + Send + Sync + 'static>(of: &Supervisor<C>) -> Res
     match of.operations_search(&OperationSearch::new(DAY, OPERATIONS).without_records()).await {
         Err(quorate::Error::Unsupported(_)) => Ok(Vec::new()),
         read => read,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use tokio::time::sleep;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_read_of_something_that_is_changing_is_repeated_soon() {
-        for (moves, pause) in [(0, 20 * INTERVAL), (1, 3 * INTERVAL)] {
-            let mut read = RepeatedRead::new(OF_A_LONG_READ);
-            read.start(&Arc::default(), async move {
-                sleep(INTERVAL).await;
-                Ok(moves)
-            });
-            read.take(2 * INTERVAL).await;
-            read.expire_if(|moves| *moves > 0);
-            assert_eq!(read.due - Instant::now(), pause);
-        }
-    }
-
-    #[tokio::test]
-    async fn a_read_that_failed_slowly_is_repeated_soon() {
-        let mut votes = RepeatedRead::<()>::new(OF_A_LONG_READ);
-        let silent = Duration::from_millis(100);
-        let read = async move {
-            Err(timeout(silent, std::future::pending::<quorate::Error>())
-                .await
-                .unwrap_or(quorate::Error::Timeout(silent)))
-        };
-        votes.start(&Arc::default(), read);
-        votes.take(Duration::from_secs(10)).await;
-        assert!(votes.reading.is_none() && votes.due <= Instant::now() + INTERVAL);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_read_that_missed_a_change_is_repeated_soon() {
-        let mut changes = RepeatedRead::<()>::new(OF_A_LONG_READ);
-        let read = || async {
-            sleep(Duration::from_secs(2)).await;
-            Ok(())
-        };
-        changes.start(&Arc::default(), read());
-        sleep(Duration::from_secs(1)).await;
-        changes.expire();
-        changes.take(Duration::from_secs(10)).await;
-        assert_eq!(changes.due, Instant::now() + Duration::from_secs(6));
-        sleep(Duration::from_secs(6)).await;
-        changes.start(&Arc::default(), read());
-        changes.take(Duration::from_secs(10)).await;
-        assert_eq!(changes.due, Instant::now() + Duration::from_secs(40), "nothing has changed");
     }
 }

@@ -113,6 +113,7 @@ impl Built {
             availability: self.data.availability.clone(),
             write_quorum: self.data.write_quorum.clone(),
             placement,
+            unread: self.data.unread.clone(),
         }
     }
 
@@ -169,6 +170,7 @@ pub(crate) fn build(facts: &Facts) -> Built {
         }),
         write_quorum: facts.cluster.as_ref().map(|cluster| AssumedQuorum::of(&cluster.value.demands)),
         placement,
+        unread: facts.unread.iter().map(ToString::to_string).collect(),
     };
     let (from, complete_until) = (facts.name.clone(), facts.complete_until);
     Built { data, from, source, age, complete_until, what_if, counted, labels, sidecars: facts.sidecar_details.clone() }

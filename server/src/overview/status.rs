@@ -49,6 +49,7 @@ pub(super) fn status(
     problems.extend(stalls::slow_moves(facts).map(|found| dated(found, facts.placement_age)));
     problems.extend(of_supervisors(supervisors));
     problems.extend(moves.into_iter().flat_map(placement::problems).map(|found| dated(found, facts.placement_age)));
+    problems.extend(unread(facts));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     // Before everything else: it explains why the rest lasts.
     problems.splice(0..0, pause(facts));
@@ -66,6 +67,15 @@ pub(super) fn status(
         failover,
         repositories,
     }
+}
+
+/// What is unknown is not ok. An outage of the database says that already.
+fn unread(facts: &Facts) -> Option<Problem> {
+    if facts.unread.is_empty() || facts.database_error.is_some() {
+        return None;
+    }
+    let text = format!("Problems may be missing, because these are still being read: {}.", facts.unread.join(", "));
+    Some(problem(Level::Warning, text, "quorate check".to_owned()))
 }
 
 fn dated(mut problem: Problem, age: Duration) -> Problem {

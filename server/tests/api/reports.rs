@@ -1,13 +1,15 @@
 //! Reports follow what is observed: stalls, moves and rebuilds.
 
 use crate::{LIMIT, World};
+use actix_web::{App, test};
 use quorate::{
     rules::{election::Target, health::error_tracker::Traffic, ids::NodeId, quorum::WriteQuorum},
-    store::{NewRepository, StoreOp},
+    store::{NewRepository, StoreOp, memory::MemoryStore},
     testing::wait,
 };
 use quorate_server::Role;
 use serde_json::json;
+use std::sync::Arc;
 
 fn target() -> Target {
     Target::Path("v".parse().unwrap(), "a".parse().unwrap())
@@ -103,4 +105,38 @@ async fn a_placement_that_cannot_be_read_again_is_shown_with_its_age() {
     world.until("/api/v1/status", |status| status["problems"][0]["text"] == "g3 can be switched off.").await;
     world.store.hold(StoreOp::Placement);
     world.until("/api/v1/status", |status| status.to_string().contains("g3 can be switched off. That was ")).await;
+}
+
+#[actix_web::test]
+async fn the_status_is_not_ok_while_a_part_is_unread() {
+    for (op, part) in [(StoreOp::RepositoryStates, "repositories"), (StoreOp::RecentChanges, "history")] {
+        let store = Arc::new(MemoryStore::default());
+        store.hold(op);
+        let world = World::on(store.clone(), "s1").await;
+        let overview = world.until("/api/v1/overview", |overview| overview["unread"][0] == part).await;
+        assert_eq!(overview["data"]["status"]["level"], "warning");
+        store.release(op);
+        world.until("/api/v1/status", |status| status["level"] == "ok").await;
+    }
+}
+
+#[actix_web::test]
+async fn a_read_of_the_database_goes_by_the_clients_timeout() {
+    let world = World::new().await;
+    let app = test::init_service(App::new().service(world.api.scope(""))).await;
+    let history = async |timeout| {
+        let request = test::TestRequest::get()
+            .uri("/api/v1/history?since_ms=1000")
+            .insert_header(("Quorate-Timeout-Ms", timeout));
+        test::call_service(&app, request.to_request()).await.status().as_u16()
+    };
+    assert_eq!(history("soon").await, 400);
+
+    world.store.hold(StoreOp::RecentChanges);
+    let impatient = async {
+        let statuses = [history("0").await, history("3000").await];
+        world.store.release(StoreOp::RecentChanges);
+        statuses
+    };
+    assert_eq!(tokio::join!(history("60000"), impatient), (200, [503, 503]));
 }

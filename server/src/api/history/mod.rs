@@ -74,7 +74,9 @@ pub(super) async fn history<C: Clone + Send + Sync + 'static>(
         api.admit(&request, Role::Viewer)?;
         let (id, path, virtual_storage) = (wanted.id, wanted.path.clone(), wanted.virtual_storage.clone());
         let target = Lookup { id, path, virtual_storage, latest: false }.target(&api.supervisor)?;
-        return api.read(move |supervisor| async move { of_repository(&supervisor, &target, &wanted).await }).await;
+        return api
+            .read(&request, move |supervisor| async move { of_repository(&supervisor, &target, &wanted).await })
+            .await;
     }
     let is_default = wanted.since_ms.is_none() && wanted.until_ms.is_none() && wanted.kind.is_none();
     if is_default && wanted.node.is_none() {
@@ -86,7 +88,7 @@ pub(super) async fn history<C: Clone + Send + Sync + 'static>(
     if wanted.since_ms.is_some_and(|since| Duration::from_millis(since) > KEPT) {
         return Err(Refusal::invalid("since_ms is not allowed: it must be at most 365 days"));
     }
-    api.read_or_refuse(move |supervisor| async move { search::of_cluster(&supervisor, &wanted).await }).await
+    api.read_or_refuse(&request, move |supervisor| async move { search::of_cluster(&supervisor, &wanted).await }).await
 }
 
 async fn of_repository<C: Clone + Send + Sync + 'static>(
