@@ -9,7 +9,7 @@ ci_checks=(format style shared-build clippy rustdoc services)
 # What only scripts/verify runs, the longest last.
 verify_only=(
   public-api deny features searches clients conformance counters helm stopped-library fsx mmap temporal optuna
-  libraries upgrade drills growth patroni etcd-benchmark sidecar-defects simulation-defects guards
+  embedded libraries upgrade drills growth patroni etcd-benchmark sidecar-defects simulation-defects guards
 )
 all_steps=(basic build "${ci_tests[@]}" "${ci_checks[@]}" "${verify_only[@]}")
 # Parts and groups of those.
@@ -99,6 +99,7 @@ perform() {
     public-api) xtask public-api --check ;;
     # Advisories need a database from the network; run `cargo deny check advisories` where that is allowed.
     deny) need cargo-deny && cargo deny --workspace --all-features check bans licenses sources ;;
+    embedded) need git && examples/embedded/tests/outside ;;
     features) check_features ;;
     clients | conformance) need go python && binaries && "server/tests/$1/test" "$program" ;;
     counters) need node && binaries && examples/counters/test "$program" ;;
@@ -111,7 +112,7 @@ perform() {
     fsx) need "${mount_tools[@]}" fsx && VIEW_SEEDS=8 cargo test "${view[@]}" view::tests::random ;;
     searches)
       need postgres && QUORATE_HISTORIES=300 cargo test "${everything[@]}" --test stores --test postgres ::histories &&
-        SIMULATION=long cargo test --locked -p quorate-simulation
+        QUORATE_TESTS=long cargo test --locked --test actors --test properties --test simulation
       ;;
     mmap | temporal | optuna)
       need "${history_tools[@]}" python temporal && binaries && SECONDS_OF_FAULTS=120 "$histories/files" "$program" "$1"
@@ -133,7 +134,7 @@ perform() {
       ;;
     sidecar-defects) xtask sidecar-defects ;;
     simulation-defects) xtask simulation ;;
-    guards) need "${server_tools[@]}" && xtask guards --journal "$results/guards-${commit-}.passed" ;;
+    guards) need "${server_tools[@]}" && QUORATE_TESTS=long xtask guards --journal "$results/guards-${commit-}.passed" ;;
     *) echo "the step $1 has no command" >&2 && return 2 ;;
   esac
 }
