@@ -187,11 +187,11 @@ def test_the_channel_to_a_replica_works_like_any_other(nodes: tuple[Server, Serv
 
 
 @pytest.mark.parametrize("code", [grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED])
-def test_a_node_whose_library_only_reports_expired_pings_is_silent(code):
+def test_a_node_whose_library_only_reports_expired_pings_is_silent(code: grpc.StatusCode) -> None:
     pinged, silent = Event(), Event()
 
     class Expiring(grpc.GenericRpcHandler):
-        def service(self, _details):
+        def service(self, _details: grpc.HandlerCallDetails) -> Any:
             pinged.set()
             return grpc.unary_unary_rpc_method_handler(lambda _request, context: context.abort(code, "too late"))
 
