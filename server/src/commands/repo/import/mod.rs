@@ -1,5 +1,6 @@
 //! `repo import`: records many repositories.
 
+mod batches;
 mod list;
 mod notes;
 mod placement;
@@ -14,12 +15,13 @@ use crate::cli::{
     client::Client,
     print::{Output, Printer, Rows as Table, decode, note, plain},
 };
+use batches::{Sender, batches, request};
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use list::Format;
 use placement::{Defaults, Repository};
 use quorate_server::{
-    model::{Answer, FullImport, FullNewRepository, ImportReport, NewRepository, Node, Source, VERSION},
+    model::{Answer, ImportReport, Node, Source, VERSION},
     words::{count, number},
 };
 use serde::Serialize;
@@ -28,19 +30,13 @@ use std::{
     collections::BTreeSet,
     io::{IsTerminal, Read, Write},
     path::{Path, PathBuf},
-    time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-/// Number of repositories in a request.
-const BATCH_SIZE: usize = 1_000;
 /// Number of requests at a time.
 const CONCURRENCY: usize = 2;
 /// Number of repositories that `--dry-run` shows.
 const SHOWN: usize = 5;
-/// How long a request is retried while no supervisor responds.
-const RETRY_MAX: Duration = Duration::from_secs(30);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Record many repositories from a list. Idempotent: known ones stay as they are
 #[derive(Debug, Args)]
@@ -217,9 +213,14 @@ async fn import(arguments: Import, client: &Client, printer: &Printer) -> Result
     let mut result = Imported::default();
     let mut refusals = 0;
     let reason = how.reason.as_deref();
+    let post = &async |part: &[Repository]| {
+        let response = client.post("repositories", &request(part, reason)).await?;
+        Ok(decode::<Answer<ImportReport>>(&response)?.data)
+    };
+    let sender = &Sender::default();
     let sent = batches(repositories.values().map_err(unreadable)?).map(|rows| async move {
         let rows = rows.map_err(unreadable)?;
-        Ok::<_, Trouble>((send(&request(&rows, reason), client).await, rows))
+        Ok::<_, Trouble>((sender.send(&rows, post).await, rows))
     });
     let mut sent = stream::iter(sent).buffered(CONCURRENCY);
     let (mut done, shows) = (0, std::io::stderr().is_terminal());
@@ -257,44 +258,6 @@ async fn import(arguments: Import, client: &Client, printer: &Printer) -> Result
     }
     print(result, refusals, printer)?;
     Ok(Exit::well_if(refusals == 0))
-}
-
-/// Groups consecutive repositories of one virtual storage.
-fn batches(
-    repositories: impl Iterator<Item = Result<Repository, String>>,
-) -> impl Iterator<Item = Result<Vec<Repository>, String>> {
-    let mut rest = repositories.peekable();
-    std::iter::from_fn(move || {
-        Some(rest.next()?.map(|first| {
-            let mut batch = vec![first];
-            while batch.len() < BATCH_SIZE
-                && let Some(Ok(next)) = rest
-                    .next_if(|next| next.as_ref().is_ok_and(|next| next.virtual_storage == batch[0].virtual_storage))
-            {
-                batch.push(next);
-            }
-            batch
-        }))
-    })
-}
-
-fn request(batch: &[Repository], reason: Option<&str>) -> FullImport {
-    let new = batch.iter().cloned().map(|Repository { path, replica_path, replicas, primary, .. }| {
-        FullNewRepository::new(NewRepository { path, replicas: replicas.into_iter().collect(), primary }, replica_path)
-    });
-    FullImport::new(batch[0].virtual_storage.clone(), new.collect(), reason.map(str::to_owned))
-}
-
-/// Sends a request until a supervisor has answered. Repeated, it finds what it has recorded before.
-async fn send(request: &FullImport, client: &Client) -> Result<ImportReport, Trouble> {
-    let began = Instant::now();
-    loop {
-        match client.post("repositories", request).await {
-            Ok(answer) => return Ok(decode::<Answer<ImportReport>>(&answer)?.data),
-            Err(trouble) if !trouble.retryable || began.elapsed() > RETRY_MAX => return Err(trouble),
-            Err(_) => sleep(RETRY_PAUSE).await,
-        }
-    }
 }
 
 fn print(result: Imported, refused: u64, printer: &Printer) -> Result<(), Trouble> {
