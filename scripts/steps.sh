@@ -70,7 +70,8 @@ check_shared_build() {
 # perform STEP. Its callers test the result, which turns `set -e` off: join commands with &&.
 perform() {
   case $1 in
-    basic) cargo test --locked --no-fail-fast ;;
+    # Two threads for each core, because tests with sockets and files wait half of the time.
+    basic) RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)))} cargo test --locked --no-fail-fast ;;
     unit) cargo test --locked --quiet --lib --test actors --test tidy ;;
     codegen) cargo test --locked -p xtask --bins generated_code ;;
     rust) perform basic && perform mounts && perform servers && perform page ;;
