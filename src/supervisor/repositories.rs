@@ -203,6 +203,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Declares a replica to be the valid one, whatever the others contain. It becomes primary under a new epoch, which
     /// is returned, and all other replicas become outdated. `expected` is the facts version on which the operator
     /// decided. Errors: [`Error::Refused`] with `FactsMoved`, [`Error::RepositoryNotFound`].
+    ///
+    /// A sidecar that is up is told to go on with its data, even if it knows of later writes. After [`Error::Sidecar`] the database has
+    /// the decision, but the sidecar may still wait: call this again.
     pub async fn authoritative_set(
         &self,
         repository: RepositoryId,
@@ -215,7 +218,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let epoch = self.invalidating(repository, set).await?;
         // All other replicas are outdated, whatever a restored database says later. The operator's decision holds without that record, too.
         let any_write = Acknowledged::new(Generation(0), Some(Generation(-1)));
-        _ = self.record_missed_write(repository, &Fence { epoch, primary: storage.clone() }, any_write).await;
+        let fence = Fence { epoch, primary: storage.clone() };
+        _ = self.record_missed_write(repository, &fence, any_write).await;
+        self.announce_accepted_loss(repository, fence).await?;
         Ok(epoch)
     }
 

@@ -62,16 +62,15 @@ pub(super) async fn accept_dataloss<C: Clone + Send + Sync + 'static>(
     };
     let lost = facts.generation.map_or(0, |newest| newest.0.saturating_sub(replica.generation.0));
     let has_sidecars = context.supervisor.has_sidecars(&facts.virtual_storage);
-    // A sidecar whose data is in doubt waits for all in-sync replicas.
-    let may_wait = has_sidecars && facts.up_to_date().len() > 1;
-    if lost == 0 && facts.primary.as_ref() == Some(&keep) && !replica.marked && !may_wait {
+    // A sidecar can wait for writes of which the database knows nothing.
+    if lost == 0 && facts.primary.as_ref() == Some(&keep) && !replica.marked && !has_sidecars {
         return Ok(Prepared::nothing(format!("{path}: {before} is primary, and has all writes.")));
     }
     context.check_epoch(&facts)?;
     let given_up = match (u64::try_from(lost), replica.generation.0 < 0) {
         (_, true) => "Its data was recorded as lost: the repository may be empty there.".to_owned(),
+        _ if has_sidecars => "All writes that only others have may be lost, however many.".to_owned(),
         (Ok(0) | Err(_), _) => "No acknowledged write is lost.".to_owned(),
-        (Ok(_), _) if has_sidecars => "All writes that only others have may be lost, however many.".to_owned(),
         (Ok(lost), _) => format!("{} that only others have {} given up.", count(lost, "write", "writes"), {
             if lost == 1 { "is" } else { "are" }
         }),

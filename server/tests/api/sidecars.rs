@@ -16,8 +16,8 @@ use quorate::{
         ids::{EpochLogId, NodeId, RepositoryId},
         quorum::WriteQuorum,
         sidecar::{
-            BackupCall, Check, CheckKind, Command, Details, Doubts, ExportStart, FromSidecar, Report, Roster,
-            SidecarMessage, Sightings, SupervisorMessage, ToSidecar, Versions,
+            BackupCall, Check, CheckKind, Claim, Command, Condition, Details, Doubts, ExportStart, Finding,
+            FromSidecar, Report, Roster, SidecarMessage, Sightings, SupervisorMessage, ToSidecar, Versions,
         },
     },
     store::{Refused, memory::MemoryStore},
@@ -27,7 +27,7 @@ use quorate::{
 use quorate_server::{Caller, Role};
 use serde_json::{Value, json};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -44,6 +44,11 @@ struct Script {
     sizes: Vec<(RepositoryId, u64)>,
     results: Vec<SupervisorMessage>,
     needed: Vec<String>,
+    findings: Vec<Finding>,
+    blocked: BTreeSet<RepositoryId>,
+    accepted_losses: Vec<(String, Claim)>,
+    /// The error in response to an accepted loss.
+    refusal: Option<String>,
 }
 
 #[derive(Clone, Default)]
@@ -60,8 +65,14 @@ impl Script {
     fn respond(&mut self, name: &str, message: SupervisorMessage) -> Vec<SidecarMessage> {
         match message {
             SupervisorMessage::Heartbeat { .. } => {
-                let (problem, findings, totals, blocked, usage) = Default::default();
-                let report = Report { log: log(name), problem, findings, totals, blocked, usage };
+                let report = Report {
+                    log: log(name),
+                    problem: None,
+                    findings: self.findings.clone(),
+                    totals: Default::default(),
+                    blocked: self.blocked.clone(),
+                    usage: Default::default(),
+                };
                 let checks = SidecarMessage::Checks(std::mem::take(&mut self.checks));
                 let seen = SidecarMessage::Seen(self.seen.clone());
                 return vec![seen, SidecarMessage::Report { report, details: self.details.clone().into() }, checks];
@@ -74,6 +85,10 @@ impl Script {
                 return [FromSidecar::Sizes(number, self.sizes.clone()), FromSidecar::Done(number, Ok(()))]
                     .map(SidecarMessage::V1)
                     .into();
+            }
+            SupervisorMessage::AcceptLoss(path, number, claim) => {
+                self.accepted_losses.push((path, claim));
+                return vec![SidecarMessage::V1(FromSidecar::Done(number, self.refusal.clone().map_or(Ok(()), Err)))];
             }
             SupervisorMessage::Needed(path) => self.needed.push(path),
             SupervisorMessage::Checked(_) | SupervisorMessage::CheckFailed(_) => self.results.push(message),
@@ -247,6 +262,52 @@ async fn a_primary_checks_only_replicas_on_which_the_database_counts() {
     assert!(!sidecars.check("g1", repository, CheckKind::Confirm).await);
     let commands = sidecars.with("g1", |script| script.commands.clone());
     assert!(matches!(commands[..], [Command::Verify(_), Command::Confirm(_)]), "{commands:?}");
+}
+
+async fn accept_dataloss(world: &World, key: &str, keep: &str) -> String {
+    let operation = json!({ "do": "accept-dataloss", "repository": { "path": "a" }, "keep": keep });
+    world.operate(key, &json!({ "operation": operation, "reason": "a test" })).await.1.to_string()
+}
+
+#[actix_web::test]
+async fn an_accepted_loss_reaches_the_chosen_sidecar_each_time_under_a_new_epoch() {
+    let (sidecars, world, repository) = Sidecars::start().await;
+    let facts = async || world.supervisor.repository(&Target::Id(repository)).await.unwrap().facts;
+    sidecars.with("g1", |script| script.details.accepts_loss = true);
+    let is_announced = || world.supervisor.sidecar_details().values().any(|details| details.accepts_loss);
+    wait::until("g1 has reported", LIMIT, is_announced).await;
+
+    // g2 runs an earlier release.
+    for (key, keep, is_told) in [("first", "g1", true), ("again", "g1", true), ("older", "g2", false)] {
+        let before = facts().await;
+        let response = accept_dataloss(&world, key, keep).await;
+        let after = facts().await;
+        assert!(after.epoch > before.epoch, "{response}");
+        assert_eq!(after.up_to_date(), [keep.parse().unwrap()].into());
+        let expected = is_told.then(|| ("a".to_owned(), Claim::of(&after).unwrap()));
+        assert_eq!(sidecars.with(keep, |script| script.accepted_losses.pop()), expected);
+    }
+
+    sidecars.with("g1", |script| script.refusal = Some("a disk error".to_owned()));
+    assert!(accept_dataloss(&world, "refused", "g1").await.contains("a disk error"));
+    world.dies("g1");
+    wait::until("g1 is down", LIMIT, || world.supervisor.quorum_healthy().len() == 2).await;
+    assert!(accept_dataloss(&world, "down", "g1").await.contains(") is primary."));
+}
+
+#[actix_web::test]
+async fn a_blocked_repository_is_unavailable_with_the_reason_of_its_sidecar() {
+    let (sidecars, world, repository) = Sidecars::start().await;
+    let why = "it waits for g2, which may have later writes. ".repeat(10);
+    sidecars.with("g1", |script| {
+        let condition = Condition::Blocked(why.clone());
+        script.findings = vec![Finding { path: "a".into(), storage: "g1".parse().unwrap(), condition, age: LIMIT }];
+        script.blocked = [repository].into();
+    });
+    let has_reason = |data: &Value| data.to_string().contains(&why);
+    world.until("/api/v1/status", |status| status["level"] == "critical" && has_reason(status)).await;
+    world.until("/api/v1/explain?path=a", |explained| explained["writable"] == false && has_reason(explained)).await;
+    world.until("/api/v1/repositories?state=unavailable", |list| list["repositories"][0]["path"] == "a").await;
 }
 
 async fn create(world: &World, path: &str) -> Result<(), Error> {

@@ -154,6 +154,11 @@ impl Sidecars {
         self.with(node, |sidecar| Some(sidecar.version())).ok_or(NOT_CONNECTED)?
     }
 
+    /// By its last report, also after its stream has ended.
+    pub(crate) fn accepts_loss(&self, node: &NodeId) -> bool {
+        self.with(node, |sidecar| Some(sidecar.details.accepts_loss)) == Some(true)
+    }
+
     pub(crate) fn inventory(&self, node: &NodeId) -> Option<Inventory> {
         self.with(node, |sidecar| sidecar.inventory.clone())
     }

@@ -3,7 +3,9 @@
 //! A supervisor announces its versions in its first message, and a sidecar in each report. Version 1 announces nothing. It ignores unknown
 //! fields and fails on unknown messages, so a peer gets a later message only after it has announced that version.
 
-use super::{Check, Doubts, FromSidecar, Hello, Holding, HoldingsQuery, Programs, Report, Roster, Stamp, ToSidecar};
+use super::{
+    Check, Claim, Doubts, FromSidecar, Hello, Holding, HoldingsQuery, Programs, Report, Roster, Stamp, ToSidecar,
+};
 use crate::rules::{
     epoch::Epoch,
     ids::RepositoryId,
@@ -83,6 +85,10 @@ pub enum SupervisorMessage {
     /// Version 2. The write quorum of this path needs the sidecar's replica. Precedes an order to catch up.
     #[doc(hidden)]
     Needed(String),
+    /// Only with [`Details::accepts_loss`]. An operator has declared the sidecar's replica of this path authoritative, by this election.
+    /// The response is [`FromSidecar::Done`] with this number.
+    #[doc(hidden)]
+    AcceptLoss(String, u64, Claim),
     /// Any other message of version 1.
     #[serde(untagged)]
     V1(ToSidecar),
@@ -96,7 +102,12 @@ impl SupervisorMessage {
             Self::Hello { hello, .. } => Some(ToSidecar::Hello(hello)),
             Self::Heartbeat { is_deciding, .. } => Some(ToSidecar::Heartbeat { is_deciding }),
             Self::V1(message) => Some(message),
-            Self::Seen(_) | Self::Holdings(..) | Self::Checked(_) | Self::CheckFailed(_) | Self::Needed(_) => None,
+            Self::Seen(_)
+            | Self::Holdings(..)
+            | Self::Checked(_)
+            | Self::CheckFailed(_)
+            | Self::Needed(_)
+            | Self::AcceptLoss(..) => None,
         }
     }
 }
@@ -141,6 +152,10 @@ pub struct Details {
     /// Whether it passes paths to snapshot commands.
     #[doc(hidden)]
     pub runs_commands: bool,
+    /// Whether it knows [`SupervisorMessage::AcceptLoss`].
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_loss: bool,
     /// `None` unless it replicates files.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -177,6 +192,7 @@ impl Default for Details {
             release: "0.1.0".to_owned(),
             has_digest: None,
             runs_commands: false,
+            accepts_loss: false,
             programs: None,
             certificate_expiry: [].into(),
             doubts: Doubts::default(),

@@ -24,11 +24,11 @@ use crate::{
     actors::{ChildSpec, ControlConfig, ControlStream, NodeHandle, SidecarWatcher},
     error::Error,
     rules::{
-        election::{ElectionFacts, Target},
+        election::{ElectionFacts, Fence, Target},
         health::Verdict,
         ids::{NodeId, RepositoryId, Storage, VirtualStorage},
         quorum::{ReplicaSet, WriteQuorum},
-        sidecar::{Claim, Command, Details, Report, Route, ToSidecar},
+        sidecar::{Claim, Command, Details, Report, Route, SupervisorMessage, ToSidecar},
     },
 };
 use futures_util::{StreamExt as _, TryFutureExt as _, future::join_all, stream::FuturesUnordered};
@@ -162,6 +162,28 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             if is_needed { fenced.map_err(|_| Error::Timeout(limit))? } else { Ok(()) }
         };
         join_all(facts.replicas.iter().map(|replica| fence(&replica.storage))).await.into_iter().collect()
+    }
+
+    /// Tells a new primary that an operator has chosen its replica, so that it stops waiting for writes that it lacks. A node that is
+    /// down is not told: the decision is in the database, and the operator can repeat it.
+    pub(super) async fn announce_accepted_loss(&self, repository: RepositoryId, fence: Fence) -> Result<(), Error> {
+        let Some(facts) = self.facts_of_sidecars(repository).await? else { return Ok(()) };
+        let node = NodeId::new(facts.virtual_storage, fence.primary.clone());
+        if !self.inner.sidecars.accepts_loss(&node) {
+            return Ok(());
+        }
+
+        let claim = Claim { repository, epoch: fence.epoch, primary: Some(fence.primary) };
+        let message = |number| SupervisorMessage::AcceptLoss(facts.relative_path.to_string(), number, claim);
+        let limit = self.inner.request_timeout;
+        let response = timeout(limit, self.inner.sidecars.exchange(&node, message)).await;
+        match response.unwrap_or_else(|_| Err(format!("no response within {limit:?}"))) {
+            Err(why) if self.quorum_healthy().contains(&node) => Err(Error::Sidecar {
+                storage: node.storage,
+                why: format!("{why}. It is the primary now, but may still wait: repeat the command"),
+            }),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     pub(super) async fn command(&self, of: &ElectionFacts, at: &Storage, command: Command) -> Result<(), Error> {
