@@ -2,7 +2,7 @@
 
 use crate::{
     call::Calls,
-    image::Images,
+    image::{Images, Scrubber},
     options::Options,
     program::Launcher,
     run::{Leads, Runner},
@@ -18,7 +18,7 @@ use std::{
     fs::{self, File, TryLockError},
     io,
     path::Path,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 /// Opens or creates the files of a sidecar that runs a program. Blocks, and must be called inside a tokio runtime.
@@ -30,13 +30,23 @@ pub fn open(mut settings: Settings, options: Options) -> io::Result<Sidecar> {
     let launcher = Launcher::open(directory, &options)?;
     let calls = Arc::new(Calls::new(options.settle, options.long.clone(), settings.upload_timeout));
     let leads = Arc::new(Leads::new(Runner::new(options, Arc::clone(&images), launcher)));
-    settings.front = Some(Arc::new(Files { calls, leads, _lock }));
+    let files = Arc::new(Files { calls, leads, scrubber: OnceLock::new(), _lock });
+    settings.front = Some(Arc::<Files>::clone(&files));
     // To the engine the service is the image, and not the program.
     settings.options.service_life = ServiceLife::InProcess;
 
     let snapshots = images.snapshots();
-    let service = tower::service_fn(move |request| Arc::clone(&images).respond(request));
-    Sidecar::open(settings, service, Some(snapshots))
+    let served = Arc::clone(&images);
+    let service = tower::service_fn(move |request| Arc::clone(&served).respond(request));
+    // This replaces the periodic verification of the engine, which would read at full speed. Each cut compares the digests anyway.
+    let scrub_interval = settings.options.verify_interval.take();
+    let sidecar = Sidecar::open(settings, service, Some(snapshots))?;
+
+    // Only now does the engine listen for damage.
+    if let Some(interval) = scrub_interval {
+        _ = files.scrubber.set(Scrubber::start(images, interval)?);
+    }
+    Ok(sidecar)
 }
 
 /// The images are opened before the log, whose lock would come too late for them.
@@ -52,6 +62,7 @@ fn lock(directory: &Path) -> io::Result<File> {
 struct Files {
     calls: Arc<Calls>,
     leads: Arc<Leads>,
+    scrubber: OnceLock<Scrubber>,
     _lock: File,
 }
 

@@ -198,6 +198,12 @@ impl Gate {
         }
     }
 
+    /// The files were restored at least this long before time zero. A backup has writes without their rows, so a retry from before
+    /// the restore is not executed.
+    pub fn set_restored(&mut self, elapsed: Duration) {
+        self.writes.complete_for = elapsed;
+    }
+
     /// `pending` must have been read after the input has happened.
     pub fn step(&mut self, now: Timestamp, pending: Pending, input: Input) -> Step {
         let mut step = Step { now, ..Step::default() };

@@ -174,6 +174,18 @@ fn an_unrecorded_retry_is_executed_within_the_limits_of_age_and_crashes() {
 }
 
 #[test]
+fn an_unrecorded_retry_is_executed_only_if_it_began_after_the_restore() {
+    for (age, is_recorded, verdict) in [(45, false, "Admit 1"), (55, false, "Unknown 1"), (70, true, "Replay 1")] {
+        let mut gate = Script::new();
+        gate.gate.set_restored(Duration::from_secs(30));
+        gate.now = Timestamp(Duration::from_secs(30));
+        gate.step(Input::Tick);
+        let attempt = Attempt { id: RequestId(1), retry: Some(Retry { age: Duration::from_secs(age), crashes: 0 }) };
+        assert_eq!(gate.arrive(1, Arrival { attempt, is_recorded, is_long: false }), verdict);
+    }
+}
+
+#[test]
 fn a_write_that_the_program_has_not_received_leaves_no_row() {
     let mut gate = Script::new();
     _ = [gate.write(1), gate.write(2), gate.arrive(3, arrival(2)), gate.respond(1), gate.write(4)];

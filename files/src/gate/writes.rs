@@ -22,6 +22,8 @@ struct Write {
 
 pub(super) struct Writes {
     settle: Duration,
+    /// How far before time zero the image has a row for each write in its files.
+    pub(super) complete_for: Duration,
     by_id: BTreeMap<RequestId, Write>,
     /// Of all attempts.
     ids: BTreeMap<CallId, RequestId>,
@@ -37,6 +39,7 @@ impl Writes {
     pub(super) fn new(settle: Duration) -> Self {
         Self {
             settle,
+            complete_for: REQUEST_TTL,
             by_id: BTreeMap::new(),
             ids: BTreeMap::new(),
             queue: BTreeMap::new(),
@@ -47,13 +50,14 @@ impl Writes {
 
     pub(super) fn arrive(&mut self, step: &mut Step, call: CallId, arrival: Arrival) {
         let id = arrival.attempt.id;
+        let complete_for = self.complete_for.saturating_add(step.now.0);
         // This comes first, because the primary's image has a row before it is confirmed.
         if let Some(write) = self.by_id.get_mut(&id) {
             write.joined.insert(call);
             self.ids.insert(call, id);
         } else if arrival.is_recorded {
             step.tell(call, Verdict::Replay);
-        } else if arrival.attempt.retry.is_some_and(|retry| !retry.may_execute_within(REQUEST_TTL)) {
+        } else if arrival.attempt.retry.is_some_and(|retry| !retry.may_execute_within(complete_for)) {
             step.tell(call, Verdict::Unknown);
         } else {
             self.by_id.insert(id, Write { first: call, joined: BTreeSet::new(), awaited_until: None });

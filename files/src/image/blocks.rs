@@ -65,6 +65,14 @@ impl Blocks {
         files.flat_map(|(&ino, file)| file.iter().map(move |(&index, block)| (Place { ino, index }, block)))
     }
 
+    /// The blocks at this place and after it, in order.
+    pub(super) fn starting_at(&self, first: Place) -> impl Iterator<Item = (Place, &Arc<Block>)> {
+        self.files.range(first.ino..).flat_map(move |(&ino, file)| {
+            let start = if ino == first.ino { first.index } else { 0 };
+            file.range(start..).map(move |(&index, block)| (Place { ino, index }, block))
+        })
+    }
+
     pub(super) fn get(&self, place: Place) -> Option<&Arc<Block>> {
         self.files.get(&place.ino)?.get(&place.index)
     }

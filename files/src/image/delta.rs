@@ -4,10 +4,10 @@
 //! [`Manifest`], the manifest, and in its order the contents of the blocks that the inventory lacks.
 
 use super::{
-    blocks::Blocks,
+    blocks::{Blocks, Place},
     checkpoint::{Entry, Manifest},
     disk::check_room,
-    pool::BLOCK_BYTES,
+    pool::{BLOCK_BYTES, Block, SCRUB_BATCH, check_on_disk},
     state::{PAGE_BYTES, State},
 };
 use crate::cut::{VERSION, pack, unpack};
@@ -35,9 +35,20 @@ pub(super) fn export(state: &State, inventory: oneshot::Receiver<Vec<u8>>, outpu
     lacking.try_for_each(|(_, block)| output.write_all(&block.read()?))
 }
 
+/// The blocks that are intact both on disk and in the page cache.
+fn intact<'a>(batch: &[(Place, &'a Arc<Block>)]) -> impl Iterator<Item = (Place, &'a Arc<Block>)> {
+    let is_batch_intact = check_on_disk(batch.iter().map(|(_, block)| *block)).is_ok();
+    let on_disk = batch.iter().copied().filter(move |(_, block)| is_batch_intact || check_on_disk([*block]).is_ok());
+    on_disk.filter(|(_, block)| block.read().is_ok())
+}
+
 pub(super) fn inventory(state: &State, reuse: Reuse) -> Vec<u8> {
-    let intact = state.blocks.of(..).filter(|(_, block)| reuse == Reuse::Trusted || block.read().is_ok());
-    let mut fingerprints: Vec<_> = intact.map(|(place, block)| place.fingerprint(block.hash).to_be_bytes()).collect();
+    let mut blocks = Vec::from_iter(state.blocks.of(..));
+    if reuse == Reuse::Scrubbed {
+        blocks = blocks.chunks(SCRUB_BATCH).flat_map(intact).collect();
+    }
+    let mut fingerprints: Vec<_> =
+        blocks.iter().map(|(place, block)| place.fingerprint(block.hash).to_be_bytes()).collect();
     fingerprints.sort_unstable();
     fingerprints.into_flattened()
 }

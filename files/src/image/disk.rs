@@ -1,13 +1,20 @@
 //! The image's files, whose errors name them and tell damage from conditions that pass.
 
-use rustix::{fs::FallocateFlags, io::Errno};
+use rustix::{
+    fs::{Advice, FallocateFlags, OFlags},
+    io::Errno,
+};
 use std::{
     fmt::Display,
     fs,
     io::{self, ErrorKind},
+    num::NonZeroU64,
     os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
+
+/// The alignment of the buffer, offset and length of a direct read.
+const DIRECT_ALIGNMENT: usize = 4_096;
 
 /// The disk does not have what was written to it. Only an import or a restore repairs that.
 #[derive(Debug, thiserror::Error)]
@@ -101,6 +108,40 @@ impl File {
         let mut bytes = vec![0; length];
         self.named(self.file.read_exact_at(&mut bytes, offset))?;
         Ok(bytes)
+    }
+
+    /// Reads the disk itself, at an aligned offset. The page cache keeps its copy, which may be the last intact one.
+    pub(super) fn read_uncached(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        match self.read_direct(offset, length) {
+            // The file system has no direct I/O, so the cached copy must go. Only clean pages can be evicted.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                // A descriptor reports a failed writeback once, and the next checkpoint must see it too.
+                Self::open(self.path.clone())?.sync()?;
+                let evicted = NonZeroU64::new(length.next_multiple_of(DIRECT_ALIGNMENT) as u64);
+                _ = rustix::fs::fadvise(&self.file, offset, evicted, Advice::DontNeed);
+                self.read(offset, length)
+            }
+            result => self.named(result),
+        }
+    }
+
+    /// The kernel first writes the dirty pages of the range.
+    fn read_direct(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let file = fs::File::options().read(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(&self.path)?;
+        let padded = length.next_multiple_of(DIRECT_ALIGNMENT);
+        let mut buffer = vec![0; padded + DIRECT_ALIGNMENT];
+        let start = buffer.as_ptr().align_offset(DIRECT_ALIGNMENT);
+        let aligned = &mut buffer[start..][..padded];
+        let mut filled = 0;
+        while filled < length {
+            match rustix::io::retry_on_intr(|| {
+                rustix::io::pread(&file, &mut aligned[filled..], offset + filled as u64)
+            })? {
+                0 => return Err(ErrorKind::UnexpectedEof.into()),
+                bytes => filled += bytes,
+            }
+        }
+        Ok(aligned[..length].to_vec())
     }
 
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -13,6 +13,7 @@
 //! | `blocks` | slots of 32 KiB, each with one block of a file without its trailing zeros. Unused slots are holes |
 //! | `checkpoint` | [packed](crate::cut::pack): the tree, the segments of the request table, the last cut's run, sequence and position, the block table, and the journal's turn and next record. Then a checksum |
 //! | `journal-0`, `journal-1` | the records of even and odd turns, each at a multiple of 4 KiB. Each checkpoint begins a turn |
+//! | `scrub` | the progress of the background scrub: the Unix time in milliseconds at which its pass began 8, the next inode 8 (0 after the pass) and index 4. Optional, and never synced |
 //!
 //! | item | fields, with their bytes |
 //! |---|---|
@@ -32,11 +33,14 @@ mod pipe;
 mod pool;
 mod replica;
 mod rows;
+mod scrub;
 mod snapshots;
 mod state;
 mod store;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use scrub::Scrubber;
 
 use crate::{
     cut::{self, Addressed, Row},
@@ -52,6 +56,7 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    time::Duration,
 };
 use tokio::sync::broadcast;
 use tonic::Status;
@@ -160,8 +165,10 @@ impl Images {
 
     /// Fails unless this is the image's run. Blocks.
     pub(crate) fn reader(&self, path: &str, run: u64) -> io::Result<Reader> {
-        let reader = self.replica(path)?.shared()?.map(|image| Reader { image, run });
-        reader.filter(|reader| !reader.has_expired()).ok_or_else(expired)
+        let image = self.replica(path)?.shared()?.ok_or_else(expired)?;
+        let since_restore = image.read(|state| Ok(state.metadata.rows.since_restore()))?;
+        let reader = Reader { image, run, since_restore };
+        if reader.has_expired() { Err(expired()) } else { Ok(reader) }
     }
 }
 
@@ -175,9 +182,15 @@ fn expired() -> io::Error {
 pub(crate) struct Reader {
     image: Arc<store::Shared>,
     run: u64,
+    since_restore: Option<Duration>,
 }
 
 impl Reader {
+    /// A lower bound of the time from the last restore until this reader was made.
+    pub(crate) fn since_restore(&self) -> Option<Duration> {
+        self.since_restore
+    }
+
     /// Never blocks.
     pub(crate) fn has_expired(&self) -> bool {
         *self.image.run.borrow() != Some(self.run)

@@ -18,6 +18,8 @@ pub(super) const BLOCK_BYTES: u64 = 32 << 10;
 const DISCARDED_MAX: u32 = 512;
 /// An import or a restore syncs after so many blocks.
 const UNSYNCED_MAX: usize = 2_048;
+/// Maximum number of blocks in one read of a scrub: 1 MiB.
+pub(super) const SCRUB_BATCH: usize = 32;
 
 pub(super) struct Pool {
     pub(super) file: File,
@@ -41,6 +43,23 @@ pub(super) struct Block {
 
 fn start(slot: u32) -> u64 {
     u64::from(slot) * BLOCK_BYTES
+}
+
+/// Compares blocks of one pool with their checksums, bypassing the page cache.
+pub(super) fn check_on_disk<'a>(blocks: impl IntoIterator<Item = &'a Arc<Block>>) -> io::Result<()> {
+    let mut blocks = Vec::from_iter(blocks);
+    // Direct reads get no readahead, so adjacent slots are read together.
+    blocks.sort_unstable_by_key(|block| block.slot);
+    let adjacent = blocks.chunk_by(|block, next| block.slot + 1 == next.slot);
+    for batch in adjacent.flat_map(|blocks| blocks.chunks(SCRUB_BATCH)) {
+        let offset = start(batch[0].slot);
+        let length = batch[batch.len() - 1].end() - offset;
+        let slots = batch[0].pool.file.read_uncached(offset, length as usize)?;
+        for (block, slot) in batch.iter().zip(slots.chunks(BLOCK_BYTES as usize)) {
+            block.check(&slot[..block.length as usize])?;
+        }
+    }
+    Ok(())
 }
 
 impl Pool {
@@ -105,13 +124,16 @@ impl Block {
     }
 
     pub(super) fn read(&self) -> io::Result<Vec<u8>> {
-        let offset = start(self.slot);
-        let content = self.pool.file.read(offset, self.length as usize)?;
-        if xxh3_64(&content) != self.hash {
-            let why = format!("the block at byte {offset} does not match its checksum");
+        let content = self.pool.file.read(start(self.slot), self.length as usize)?;
+        self.check(&content).map(|()| content)
+    }
+
+    fn check(&self, content: &[u8]) -> io::Result<()> {
+        if xxh3_64(content) != self.hash {
+            let why = format!("the block at byte {} does not match its checksum", start(self.slot));
             return Err(damage(&self.pool.file.path, why));
         }
-        Ok(content)
+        Ok(())
     }
 
     /// In place. Outside of `changed`, the content is as before.

@@ -4,6 +4,7 @@ use super::{
     checkpoint::{self, Checkpoint},
     disk::{self, is_damage},
     journal, lock,
+    pool::check_on_disk,
     state::State,
     store::{Shared, Store},
 };
@@ -133,7 +134,17 @@ impl Replica {
 
     /// `None`: the image is absent.
     pub(super) fn shared(&self) -> io::Result<Option<Arc<Shared>>> {
-        if self.is_absent()? { Ok(None) } else { self.with_store(|store| Some(Arc::clone(&store.shared))) }
+        self.if_present(|store| Ok(Arc::clone(&store.shared)))
+    }
+
+    /// As [`Replica::with_store`], but it never creates the image, not even right after a concurrent removal.
+    pub(super) fn if_present<T>(&self, work: impl FnOnce(&mut Store) -> io::Result<T>) -> io::Result<Option<T>> {
+        let mut store = self.store();
+        if self.is_absent()? {
+            return Ok(None);
+        }
+        self.health.check()?;
+        self.opened(&mut store).and_then(work).map(Some)
     }
 
     /// As [`Store::apply`].
@@ -157,13 +168,13 @@ impl Replica {
         self.store().as_mut().map_or(Ok(()), Store::checkpoint_if_due).and(result)
     }
 
-    /// Reads all blocks. A new checkpoint replaces the other files, whatever has become of them.
+    /// Reads all blocks from the disk at full speed, and renews the other files.
     pub(super) fn scrub(&self) -> io::Result<()> {
         if self.shared()?.is_none() {
             return Ok(());
         }
-        self.with_snapshot(|state| state.blocks.of(..).try_for_each(|(_, block)| block.read().map(drop)))?;
-        self.store().as_mut().filter(|store| !store.is_saving()).map_or(Ok(()), Store::begin_checkpoint)
+        self.with_snapshot(|state| check_on_disk(state.blocks.of(..).map(|(_, block)| block)))?;
+        self.store().as_mut().map_or(Ok(()), Store::renew_checkpoint)
     }
 
     /// Atomically replaces the state by one that is built from it, or from what is left of it after damage.

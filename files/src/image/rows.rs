@@ -32,6 +32,9 @@ const BEGUN: u32 = u32::MAX;
 pub(super) struct Rows {
     /// The sum of the cuts' `elapsed`.
     pub(super) clock: Duration,
+    /// The clock at the last restore, whose files can have writes without rows. Not in the digest, because earlier versions lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restored_at: Option<Duration>,
     /// By the inode of their entries. The next inode has the responses.
     segments: BTreeMap<Ino, Segment>,
     /// The number of segments so far.
@@ -59,6 +62,14 @@ fn entry_offset(number: u32) -> u64 {
 }
 
 impl Rows {
+    pub(super) fn mark_restored(&mut self) {
+        self.restored_at = Some(self.clock);
+    }
+
+    pub(super) fn since_restore(&self) -> Option<Duration> {
+        self.restored_at.map(|restored_at| self.clock.saturating_sub(restored_at))
+    }
+
     pub(super) fn apply(
         &mut self,
         blocks: &mut Blocks,

@@ -183,6 +183,12 @@ impl Store {
         if is_due { self.begin_checkpoint() } else { Ok(()) }
     }
 
+    /// Ends a scrub. A new checkpoint replaces the former one and its journal, whatever has become of them on disk.
+    pub(super) fn renew_checkpoint(&mut self) -> io::Result<()> {
+        check_room(&self.shared.directory, self.shared.checkpoint_bytes.load(Ordering::Relaxed))?;
+        if self.is_saving() { Ok(()) } else { self.begin_checkpoint() }
+    }
+
     pub(super) fn begin_checkpoint(&mut self) -> io::Result<()> {
         self.finish_checkpoint()?;
         let shared = Arc::clone(&self.shared);

@@ -2,7 +2,7 @@
 //!
 //! The view lists the files. A mapping can only become writable if its file was opened for reading and writing, and the kernel releases that
 //! handle only after the last mapping has been written back. So the list is complete whatever happens to processes, descriptors and names,
-//! which `/proc/PID/maps` is not.
+//! which `/proc/PID/maps` is not. Write-only files are listed too: `fdatasync` waits for a running `write`, whose data readers already see.
 
 use crate::{tree::Ino, view::alias};
 use rustix::{
@@ -44,6 +44,11 @@ impl Flusher {
             if open_max > self.files.len() as u64 {
                 self.files.insert(ino, file);
             }
+        }
+
+        if !files.is_empty() {
+            // The view notices a dropped write only by a later request (rule 16).
+            statx(&self.root, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::SIZE)?;
         }
 
         // After a lazy unmount the program may have written past the view, so no response may leave.

@@ -128,7 +128,7 @@ impl Program {
     pub(crate) async fn flush(&self) -> io::Result<()> {
         // The number is taken before the list, so a flush with a higher number covers this one.
         let number = self.next_flush.fetch_add(1, Ordering::SeqCst);
-        let request = Request::Flush { number, files: self.view.mappable() };
+        let request = Request::Flush { number, files: self.view.writable() };
         let flushed = timeout(FLUSH_TIMEOUT, self.request(request, |state| state.flushed >= number)).await;
         flushed
             .map_err(|_| io::Error::other(format!("the program's files were not flushed within {FLUSH_TIMEOUT:?}")))?

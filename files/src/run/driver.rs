@@ -28,10 +28,13 @@ pub(super) struct Driver<'a> {
     pub(super) work: FuturesUnordered<BoxFuture<'a, Result<Input, End>>>,
 }
 
-impl Driver<'_> {
+impl<'a> Driver<'a> {
     pub(super) async fn drive(&mut self, settle: Duration) -> Result<Infallible, End> {
         let began = Instant::now();
         let mut gate = Gate::new(Timestamp::default(), settle, self.view.began_empty());
+        if let Some(elapsed) = self.image.since_restore() {
+            gate.set_restored(elapsed);
+        }
         let mut pending = self.view.pending();
         let mut timer = pin!(sleep_until(began));
         let mut input = Input::Tick;
@@ -84,6 +87,17 @@ impl Driver<'_> {
         }
     }
 
+    /// Submits a cut or a round, unless its operations or responses may depend on a write that the view lacks (rule 16).
+    fn begin_flight(&mut self, submit: impl Future<Output = Result<(), End>> + Send + 'a) {
+        let view = self.view;
+        self.work.push(Box::pin(async move {
+            if !view.has_all_writes().await {
+                return Err(End::DroppedRequest);
+            }
+            submit.await.map(|()| Input::Confirmed)
+        }));
+    }
+
     /// Returns the effect's result if that is known at once.
     fn carry_out(&mut self, effect: Effect) -> Result<Option<Input>, End> {
         let Self { view, program, .. } = *self;
@@ -99,18 +113,11 @@ impl Driver<'_> {
             })),
             Effect::Round => {
                 let primary = self.cuts.primary();
-                self.work.push(Box::pin(async move {
-                    primary.confirm_round().await?;
-                    Ok(Input::Confirmed)
-                }));
+                self.begin_flight(async move { Ok(primary.confirm_round().await?) });
             }
             Effect::Cut(rows) => {
                 let (bytes, confirmed) = self.cuts.submit(view.take(), rows);
-                self.work.push(Box::pin(async move {
-                    confirmed.await?;
-                    view.confirm();
-                    Ok(Input::Confirmed)
-                }));
+                self.begin_flight(async move { confirmed.await.map(|()| view.confirm()) });
                 return Ok(Some(Input::Weighed(bytes)));
             }
             Effect::Expire => return Err(End::Unconfirmed),

@@ -58,6 +58,8 @@ enum End {
     NoQuorum,
     #[error("the repository's files were replaced, or are damaged on this node")]
     Replaced,
+    #[error("the kernel has dropped a file operation of the program, as it does if the calling process is killed")]
+    DroppedRequest,
     #[error("the sidecar stops")]
     Stopped,
     /// The program has ended, or hangs.

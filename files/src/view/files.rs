@@ -24,8 +24,8 @@ pub(super) struct Files {
     /// Includes all changes.
     tree: Tree,
     usages: HashMap<Ino, Usage>,
-    /// The number of handles that are open for reading and writing, as a shared writable mapping needs one.
-    mappable: BTreeMap<Ino, u64>,
+    /// The number of handles that are open for writing. A shared writable mapping keeps one open.
+    writable: BTreeMap<Ino, u64>,
     /// The changes of the cut in flight.
     pub(super) taken: Changes,
     /// The changes of the next cut.
@@ -69,7 +69,7 @@ impl Files {
         Self {
             tree,
             usages,
-            mappable: BTreeMap::new(),
+            writable: BTreeMap::new(),
             taken: Changes::default(),
             pending: Changes::default(),
             last_refusal: None,
@@ -224,24 +224,28 @@ impl Files {
         self.free_if_unused(ino)
     }
 
-    pub(super) fn open(&mut self, ino: Ino, is_mappable: bool) -> Result<()> {
+    pub(super) fn open(&mut self, ino: Ino, is_writable: bool) -> Result<()> {
         self.usage(ino)?.handles += 1;
-        if is_mappable {
-            *self.mappable.entry(ino).or_default() += 1;
+        if is_writable {
+            *self.writable.entry(ino).or_default() += 1;
         }
         Ok(())
     }
 
-    pub(super) fn release(&mut self, ino: Ino, is_mappable: bool) -> Result<()> {
+    pub(super) fn release(&mut self, ino: Ino, is_writable: bool) -> Result<()> {
         self.usage(ino)?.handles -= 1;
-        if is_mappable && let Some(handles @ 2..) = self.mappable.remove(&ino) {
-            self.mappable.insert(ino, handles - 1);
+        if is_writable && let Some(handles @ 2..) = self.writable.remove(&ino) {
+            self.writable.insert(ino, handles - 1);
         }
         self.free_if_unused(ino)
     }
 
-    pub(super) fn mappable(&self) -> Vec<Ino> {
-        self.mappable.keys().copied().filter(|ino| self.links(*ino) > 0).collect()
+    pub(super) fn has_writers(&self) -> bool {
+        !self.writable.is_empty()
+    }
+
+    pub(super) fn writable(&self) -> Vec<Ino> {
+        self.writable.keys().copied().filter(|ino| self.links(*ino) > 0).collect()
     }
 
     /// Tells operators of an operation that is unsupported or beyond a limit.

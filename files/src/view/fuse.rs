@@ -1,11 +1,12 @@
-//! The kernel's requests.
+//! The kernel's requests. Each kind needs a handler that records its number, or it would count as [dropped](super::gaps).
 //!
-//! The others get `ENOSYS`. The kernel then stops asking, and does the work itself (`flush`, `access`, `lseek`, `copy_file_range`), or
-//! tells the program that a feature is missing for which programs probe (`getxattr`, `ioctl`, `O_TMPFILE`). It also keeps all locks.
+//! After `ENOSYS` the kernel does the work itself (`flush`, `access`, `lseek`, `copy_file_range`), or tells the program that a feature is
+//! missing for which programs probe (`getxattr`, `ioctl`, `O_TMPFILE`). It also keeps all locks.
 
 use super::{
     View,
     files::Entry,
+    gaps::Numbering,
     listing::Listing,
     reply::{Reply, User, kind},
 };
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use fuser::{
     BsdFileFlags, Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, KernelConfig, LockOwner,
     OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, Version, WriteFlags,
 };
 use rustix::fs::{FallocateFlags, FileType};
 use std::{
@@ -28,9 +29,11 @@ use std::{
 };
 
 const WRITE_BYTES_MAX: u32 = 1 << 20;
+/// From this version on, the kernel first tries a variant of `copy_file_range` that `fuser` does not know.
+const COPY_FILE_RANGE_64: Version = Version(7, 45);
 const EMPTY_FILE: Content = Content::File { size: 0 };
-/// The handle of each file that is open for reading and writing. Other files have 0.
-const MAPPABLE: FileHandle = FileHandle(1);
+/// The handle of each file that is open for writing. Other files have 0.
+const WRITABLE: FileHandle = FileHandle(1);
 
 /// A name in the mount's root that opens this file wherever it has been moved. It is too long to be the name of another.
 pub(crate) fn alias(ino: Ino) -> String {
@@ -46,19 +49,25 @@ fn entry(parent: INodeNo, name: &OsStr) -> Entry {
 }
 
 fn handle(flags: OpenFlags) -> FileHandle {
-    if flags.acc_mode() == OpenAccMode::O_RDWR { MAPPABLE } else { FileHandle(0) }
+    if flags.acc_mode() == OpenAccMode::O_RDONLY { FileHandle(0) } else { WRITABLE }
 }
 
 pub(super) struct Fuse {
     view: View,
     user: User,
+    /// The numbering of `copy_file_range` on this kernel.
+    copies: Numbering,
     /// By their handles.
     listings: Mutex<BTreeMap<u64, Listing>>,
 }
 
 impl Fuse {
     pub(super) fn new(view: View, uid: u32, gid: u32) -> Self {
-        Self { view, user: User { uid, gid }, listings: Mutex::default() }
+        Self { view, user: User { uid, gid }, copies: Numbering::InOrder, listings: Mutex::default() }
+    }
+
+    fn receive(&self, request: &Request) {
+        self.view.receive(request, Numbering::InOrder);
     }
 
     fn listings(&self) -> MutexGuard<'_, BTreeMap<u64, Listing>> {
@@ -74,15 +83,30 @@ impl Fuse {
     }
 }
 
+/// Handlers that respond with `ENOSYS`.
+macro_rules! unsupported {
+    ($($name:ident($($argument:ty),*) -> $reply:ident;)*) => {$(
+        fn $name(&self, request: &Request, _: INodeNo, $(_: $argument,)* reply: fuser::$reply) {
+            self.receive(request);
+            reply.error(Errno::ENOSYS);
+        }
+    )*};
+}
+
 impl Filesystem for Fuse {
-    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+    fn init(&mut self, request: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        self.receive(request);
+        if config.kernel_abi() >= COPY_FILE_RANGE_64 {
+            self.copies = Numbering::Fallback;
+        }
         // Only for speed, so a kernel may lack them.
         let wanted = InitFlags::FUSE_PARALLEL_DIROPS | InitFlags::FUSE_CACHE_SYMLINKS;
         _ = config.add_capabilities(wanted & config.capabilities());
         config.set_max_write(WRITE_BYTES_MAX).map(drop).map_err(|_| io::ErrorKind::InvalidInput.into())
     }
 
-    fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        self.receive(request);
         reply.send(self.view.access(|files| {
             if let Some(ino) = parse_alias(name).filter(|_| parent.0 == ROOT) {
                 files.add_alias(ino)?;
@@ -96,17 +120,19 @@ impl Filesystem for Fuse {
         }));
     }
 
-    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+    fn forget(&self, request: &Request, ino: INodeNo, lookups: u64) {
+        self.view.receive(request, Numbering::Early);
         _ = self.view.access(|files| files.forget(ino.0, lookups));
     }
 
-    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        self.receive(request);
         reply.send(self.view.access(|files| self.user.stat(files, ino.0)));
     }
 
     fn setattr(
         &self,
-        _: &Request,
+        request: &Request,
         INodeNo(ino): INodeNo,
         mode: Option<u32>,
         uid: Option<u32>,
@@ -123,6 +149,7 @@ impl Filesystem for Fuse {
         _: bool,
         reply: ReplyAttr,
     ) {
+        self.receive(request);
         let user = self.user;
         let modified = modified.map(|time| match time {
             TimeOrNow::SpecificTime(time) => time,
@@ -141,7 +168,8 @@ impl Filesystem for Fuse {
         });
     }
 
-    fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
+    fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
+        self.receive(request);
         reply.send(self.view.access(|files| match &files.inode(ino.0)?.content {
             Content::Symlink(target) => Ok(target.to_vec()),
             _ => Err(Errno::EINVAL),
@@ -150,7 +178,7 @@ impl Filesystem for Fuse {
 
     fn mknod(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -159,6 +187,7 @@ impl Filesystem for Fuse {
         _: Owner,
         reply: ReplyEntry,
     ) {
+        self.receive(request);
         let entry = entry(parent, name);
         if FileType::from_raw_mode(mode) == FileType::RegularFile {
             return self.make(entry, EMPTY_FILE, mode, reply);
@@ -167,18 +196,20 @@ impl Filesystem for Fuse {
         reply.error(Errno::EPERM);
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner, reply: ReplyEntry) {
+    fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: Owner, reply: ReplyEntry) {
+        self.receive(request);
         self.make(entry(parent, name), Content::Directory(BTreeMap::new()), mode, reply);
     }
 
-    fn symlink(&self, _: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
+    fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
+        self.receive(request);
         let target = Bytes::copy_from_slice(target.as_os_str().as_bytes());
         self.make(entry(parent, name), Content::Symlink(target), 0o777, reply);
     }
 
     fn create(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
@@ -188,17 +219,19 @@ impl Filesystem for Fuse {
         _: Owner,
         reply: ReplyCreate,
     ) {
+        self.receive(request);
         let user = self.user;
         let entry = entry(parent, name);
         let handle = handle(OpenFlags(flags));
         self.view.change(reply, move |files| {
             let ino = files.create(&entry, EMPTY_FILE, mode)?;
-            files.open(ino, handle == MAPPABLE)?;
+            files.open(ino, handle == WRITABLE)?;
             Ok((user.look_up(files, ino)?, handle))
         });
     }
 
-    fn link(&self, _: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn link(&self, request: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        self.receive(request);
         let user = self.user;
         let entry = entry(parent, name);
         self.view.change(reply, move |files| {
@@ -207,7 +240,8 @@ impl Filesystem for Fuse {
         });
     }
 
-    fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.receive(request);
         let entry = entry(parent, name);
         self.view.change(reply, move |files| files.remove(&entry));
     }
@@ -218,7 +252,7 @@ impl Filesystem for Fuse {
 
     fn rename(
         &self,
-        _: &Request,
+        request: &Request,
         parent: INodeNo,
         name: &OsStr,
         new_parent: INodeNo,
@@ -227,19 +261,21 @@ impl Filesystem for Fuse {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        self.receive(request);
         let from = entry(parent, name);
         let to = entry(new_parent, new_name);
         self.view.change(reply, move |files| files.rename(&from, &to, flags));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        self.receive(request);
         let handle = handle(flags);
-        reply.send(self.view.access(|files| files.open(ino.0, handle == MAPPABLE)).map(|()| handle));
+        reply.send(self.view.access(|files| files.open(ino.0, handle == WRITABLE)).map(|()| handle));
     }
 
     fn release(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         handle: FileHandle,
         _: OpenFlags,
@@ -247,12 +283,13 @@ impl Filesystem for Fuse {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        reply.send(self.view.access(|files| files.release(ino.0, handle == MAPPABLE)));
+        self.receive(request);
+        reply.send(self.view.access(|files| files.release(ino.0, handle == WRITABLE)));
     }
 
     fn read(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         _: FileHandle,
         offset: u64,
@@ -261,12 +298,13 @@ impl Filesystem for Fuse {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        self.receive(request);
         reply.send(self.view.read(ino.0, offset, length));
     }
 
     fn write(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         _: FileHandle,
         offset: u64,
@@ -276,6 +314,7 @@ impl Filesystem for Fuse {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        self.receive(request);
         let length = data.len() as u32;
         let data = Bytes::copy_from_slice(data);
         self.view.change(reply, move |files| files.write(ino.0, offset, data).map(|()| length));
@@ -284,7 +323,7 @@ impl Filesystem for Fuse {
     /// Reserves no space: a full disk fails a cut, never a single write.
     fn fallocate(
         &self,
-        _: &Request,
+        request: &Request,
         INodeNo(ino): INodeNo,
         _: FileHandle,
         offset: u64,
@@ -292,6 +331,7 @@ impl Filesystem for Fuse {
         mode: i32,
         reply: ReplyEmpty,
     ) {
+        self.receive(request);
         let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
         self.view.change(reply, move |files| {
             let size = files.size(ino)?;
@@ -306,21 +346,32 @@ impl Filesystem for Fuse {
     }
 
     fn fsync(&self, request: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.receive(request);
         self.view.sync(request.pid(), reply);
     }
 
     fn fsyncdir(&self, request: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        self.receive(request);
         self.view.sync(request.pid(), reply);
     }
 
-    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, request: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        self.receive(request);
         let mut listings = self.listings();
         let handle = listings.last_key_value().map_or(0, |(last, _)| last + 1);
         listings.insert(handle, Listing::default());
         reply.opened(FileHandle(handle), FopenFlags::empty());
     }
 
-    fn readdir(&self, _: &Request, directory: INodeNo, handle: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        request: &Request,
+        directory: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        self.receive(request);
         let result = self.view.access(|files| {
             let mut listings = self.listings();
             let listing = listings.get_mut(&handle.0).ok_or(Errno::EBADF)?;
@@ -334,12 +385,14 @@ impl Filesystem for Fuse {
         }
     }
 
-    fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+    fn releasedir(&self, request: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.receive(request);
         self.listings().remove(&handle.0);
         reply.ok();
     }
 
-    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, request: &Request, _: INodeNo, reply: ReplyStatfs) {
+        self.receive(request);
         let Ok(disk) = self.view.image.space() else { return reply.error(Errno::EIO) };
         let free_inodes = self.view.state().files.free_inodes();
         reply.statfs(
@@ -354,11 +407,43 @@ impl Filesystem for Fuse {
         );
     }
 
-    fn setxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, _: &[u8], _: i32, _: u32, reply: ReplyEmpty) {
+    fn setxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, _: &[u8], _: i32, _: u32, reply: ReplyEmpty) {
+        self.receive(request);
         // Tools that copy permissions try an ACL first, and fall back to `chmod`.
         if !name.as_bytes().starts_with(b"system.posix_acl_") {
             self.view.state().files.refuse("setxattr", ino.0, "extended attributes are not supported");
         }
         reply.error(Errno::EOPNOTSUPP);
+    }
+
+    fn copy_file_range(
+        &self,
+        request: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        _: u64,
+        _: INodeNo,
+        _: FileHandle,
+        _: u64,
+        _: u64,
+        _: fuser::CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        self.view.receive(request, self.copies);
+        reply.error(Errno::ENOSYS);
+    }
+
+    unsupported! {
+        access(fuser::AccessFlags) -> ReplyEmpty;
+        flush(FileHandle, LockOwner) -> ReplyEmpty;
+        getxattr(&OsStr, u32) -> ReplyXattr;
+        ioctl(FileHandle, fuser::IoctlFlags, u32, &[u8], u32) -> ReplyIoctl;
+        listxattr(u32) -> ReplyXattr;
+        lseek(FileHandle, i64, i32) -> ReplyLseek;
+        poll(FileHandle, fuser::PollNotifier, fuser::PollEvents, fuser::PollFlags) -> ReplyPoll;
+        removexattr(&OsStr) -> ReplyEmpty;
+        statx(Option<FileHandle>, u32, fuser::StatxMask) -> ReplyStatx;
+        syncfs() -> ReplyEmpty;
+        tmpfile(u32, u32, i32, bool, Owner) -> ReplyCreate;
     }
 }

@@ -4,36 +4,44 @@
 //! |---|---|
 //! | this one | hands operations to cuts, and parks the requests that wait for a confirmation |
 //! | `fuse`, `reply` | the kernel's requests and their replies |
+//! | `gaps` | the requests that the kernel has dropped |
 //! | `files`, `listing` | what system calls do to files and directories |
 //! | `changes` | the net effect of the operations between two cuts |
 
 mod changes;
 mod files;
 mod fuse;
+mod gaps;
 mod listing;
 mod reply;
 #[cfg(test)]
 #[cfg(feature = "mount-tests")]
 mod tests;
 
-use self::files::{Files, Result};
+use self::{
+    files::{Files, Result},
+    gaps::{Gaps, Numbering},
+};
 use crate::{
     image::Reader,
     options::Fsync,
     tree::{Ino, Operation},
 };
-use fuser::{Errno, ReplyEmpty};
+use fuser::{Errno, ReplyEmpty, Request};
 use std::{
     collections::VecDeque,
     io, mem,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 pub(crate) use fuse::alias;
 
 /// From this weight of unconfirmed operations on, changes wait (rule 11). The last one before can exceed it by 1 MiB.
 const UNCONFIRMED_BYTES_MAX: usize = 64 << 20;
+/// How long a gap in the kernel's requests may wait for the [fallback](Numbering::Fallback) that explains it.
+const GAP_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) use crate::gate::Pending;
 
@@ -49,6 +57,8 @@ pub(crate) struct View {
 /// The queues are bounded by the program's threads and the kernel's limit of background requests.
 struct State {
     files: Files,
+    /// Notifies when the last gap closes.
+    gaps: watch::Sender<Gaps>,
     is_closed: bool,
     /// Whether a confirmation has let a request go on since [`View::take_has_waited`].
     has_waited: bool,
@@ -71,6 +81,7 @@ impl View {
         let began_empty = tree.is_empty();
         let state = State {
             files: Files::new(tree),
+            gaps: watch::Sender::default(),
             is_closed: false,
             has_waited: false,
             exempt: None,
@@ -97,10 +108,16 @@ impl View {
         self.state().exempt = Some(pid);
     }
 
-    /// The named files that are open for reading and writing. No other can have mapped pages that the view lacks: the kernel releases
+    /// The named files that are open for writing. No other can have cached pages that the view lacks: the kernel releases
     /// a handle only after its mappings are gone and written back.
-    pub(crate) fn mappable(&self) -> Vec<Ino> {
-        self.state().files.mappable()
+    pub(crate) fn writable(&self) -> Vec<Ino> {
+        self.state().files.writable()
+    }
+
+    /// Whether the view has all writes that were queued before its latest request (rule 16). If not, the run must end.
+    pub(crate) async fn has_all_writes(&self) -> bool {
+        let mut gaps = self.state().gaps.subscribe();
+        matches!(timeout(GAP_TIMEOUT, gaps.wait_for(Gaps::is_empty)).await, Ok(Ok(_)))
     }
 
     /// Changes before the program's system call returns, and is reset by [`View::take`].
@@ -156,6 +173,16 @@ impl View {
         })
     }
 
+    /// Records a request's number, before the request has any effect.
+    fn receive(&self, request: &Request, numbering: Numbering) {
+        let state = self.state();
+        state.gaps.send_if_modified(|gaps| {
+            let had_gaps = !gaps.is_empty();
+            gaps.record(request.request_id().0, numbering, state.files.has_writers());
+            had_gaps && gaps.is_empty()
+        });
+    }
+
     /// Runs a request that never waits for room.
     fn access<T>(&self, request: impl FnOnce(&mut Files) -> Result<T>) -> Result<T> {
         self.state().run(request)
@@ -201,7 +228,7 @@ impl View {
             reply.error(Errno::EIO);
         } else if state.exempt == Some(pid) {
             reply.ok();
-        } else if !state.files.pending.is_empty() {
+        } else if !state.files.pending.is_empty() || !state.gaps.borrow().is_empty() {
             state.pending_syncs.push(reply);
             state.publish();
         } else if !state.files.taken.is_empty() {
@@ -239,7 +266,7 @@ impl State {
     }
 
     fn publish(&self) {
-        let pending = if self.files.pending.is_empty() {
+        let pending = if self.files.pending.is_empty() && self.pending_syncs.is_empty() {
             Pending::Nothing
         } else if self.is_full() || !self.pending_syncs.is_empty() {
             Pending::Forced

@@ -38,6 +38,7 @@ pub(in crate::image) fn restore(former: &State, input: &mut dyn Read) -> io::Res
         }
         Err(error) => tracing::error!(%error, "the restore drops a damaged request table"),
     }
+    metadata.rows.mark_restored();
 
     let empty = Tree { next: former.metadata.tree.next, ..Tree::default() };
     let mut written = 0;

@@ -19,7 +19,7 @@ const POPULATE: &str = r#"
     chmod 400 second
 "#;
 
-fn shell(directory: &Path, script: &str) -> Vec<u8> {
+pub(super) fn shell(directory: &Path, script: &str) -> Vec<u8> {
     let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     output.stdout
@@ -129,4 +129,22 @@ async fn invalid_archives_are_refused_with_their_cause_and_without_effect() {
         node.restore(&archive).await.unwrap_err();
         assert_eq!(node.digest().await, digest);
     }
+}
+
+#[tokio::test]
+async fn the_time_of_a_restore_survives_restarts_and_snapshots_and_changes_no_digest() {
+    let mut node = Node::with_file("first").await;
+    node.record(Duration::from_secs(100), []).await;
+    assert_eq!(node.reader().since_restore(), None);
+    let mut marked = node.state(State::clone);
+    marked.metadata.rows.mark_restored();
+    assert_eq!(marked.digest(), node.state(State::digest));
+
+    node.restore(&node.backup().await.unwrap()).await.unwrap();
+    node.send(&opening(2)).await.unwrap();
+    node.record(Duration::from_secs(7), []).await;
+    node.restart();
+    let other = Node::new();
+    other.import(node.export().await).await.unwrap();
+    assert_eq!(other.reader().since_restore(), Some(Duration::from_secs(7)));
 }

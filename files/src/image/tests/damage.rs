@@ -18,7 +18,7 @@ fn journal(node: &Node) -> &'static str {
     ["journal-0", "journal-1"][checkpoint.journal.turn as usize % 2]
 }
 
-fn flip(node: &Node, name: &str, offset: usize) {
+pub(super) fn flip(node: &Node, name: &str, offset: usize) {
     let mut content = fs::read(node.file(name)).unwrap();
     content[offset] ^= 1;
     fs::write(node.file(name), content).unwrap();

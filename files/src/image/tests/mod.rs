@@ -5,6 +5,7 @@ mod cuts;
 mod damage;
 pub(super) mod disk;
 mod model;
+mod scrubs;
 
 use super::{Images, Reader, pool::BLOCK_BYTES, state::State, store::Store};
 use crate::{

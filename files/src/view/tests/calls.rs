@@ -19,7 +19,7 @@ use std::{
         fd::AsRawFd,
         unix::fs::{FileExt, OpenOptionsExt},
     },
-    process::Command,
+    process::{Command, Stdio},
 };
 
 #[test]
@@ -146,4 +146,24 @@ print(*sqlite3.connect('db').execute('select count(*), integrity_check from t, p
     let mut read = Command::new(run.path("sh"));
     read.args(["-ec", READ]).env_clear().env("PATH", &path).current_dir(run.path(""));
     assert_eq!(execute(&mut read).unwrap(), "(100, 'ok')\n");
+}
+
+#[test]
+fn unsupported_calls_do_not_count_as_dropped() {
+    const SCRIPT: &str = "import contextlib, fcntl, os, select
+a, b = (os.open(name, os.O_RDWR | os.O_CREAT) for name in 'ab')
+os.write(a, b'data')
+os.copy_file_range(a, b, 4, 0, 0)
+os.sendfile(b, a, 0, 4)
+os.lseek(a, 0, os.SEEK_HOLE)
+os.access('a', os.W_OK)
+select.select([a], [], [])
+fcntl.lockf(a, fcntl.LOCK_EX)
+fcntl.flock(a, fcntl.LOCK_EX)
+os.isatty(a)
+os.system('stat --cached=never a; sync -f a; cp -a a c; ls -l; rm c')
+for call in (os.listxattr, lambda a: os.removexattr(a, 'user.a'), lambda _: os.open('.', os.O_TMPFILE | os.O_RDWR)):
+    with contextlib.suppress(OSError):
+        call(a)";
+    Run::on_empty_image(Fsync::Defer).survive(Command::new("python3").args(["-c", SCRIPT]).stdout(Stdio::null()));
 }

@@ -170,7 +170,7 @@ while os.write(1, b'.') and (data := os.read(0, 1)):
         command.args(["-c", SCRIPT]).current_dir(run.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut program = command.spawn().unwrap();
         program.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-        assert_eq!(run.view.mappable(), [ino]);
+        assert_eq!(run.view.writable(), [ino]);
 
         // After `ENOSYS` the kernel sends no second `fsync`, and must still write the pages.
         let file = File::open(run.path(alias(ino))).unwrap();
@@ -182,10 +182,28 @@ while os.write(1, b'.') and (data := os.read(0, 1)):
         }
         drop(file);
         assert!(program.wait().unwrap().success());
-        until(|| run.view.mappable().is_empty());
+        until(|| run.view.writable().is_empty());
 
         fs::remove_file(run.path("moved")).unwrap();
         until(|| run.cut().contains(&Operation::Free { ino }));
         assert_eq!(File::open(run.path(alias(ino))).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
+}
+
+#[test]
+fn a_rename_does_not_overtake_stores_that_were_synced() {
+    const SCRIPT: &str = "import mmap, os
+pages = mmap.mmap(os.open('draft', os.O_RDWR), 0)
+for data in b'old', b'new':
+    pages[:] = data
+    pages.flush()
+os.rename('draft', 'file')
+os.read(0, 1)";
+    let run = Run::on_empty_image(Fsync::Defer);
+    fs::write(run.path("draft"), "---").unwrap();
+    let mut command = Command::new("python3");
+    let mut program = command.args(["-c", SCRIPT]).current_dir(run.path("")).stdin(Stdio::piped()).spawn().unwrap();
+    until(|| run.path("file").exists());
+    assert_eq!(writes(&run.cut()), [b"new"]);
+    assert!(program.wait().unwrap().success());
 }

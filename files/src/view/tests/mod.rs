@@ -124,6 +124,7 @@ impl Run {
 
     fn apply(&self, operations: Vec<Operation>) -> io::Result<()> {
         self.mount.renew();
+        assert!(RUNTIME.block_on(self.view.has_all_writes()), "a request counts as dropped");
         apply(&self.images, self.id, self.sequence.fetch_add(1, Ordering::SeqCst), operations)
     }
 
@@ -143,7 +144,7 @@ impl Run {
             self.cut();
         }
         assert!(program.wait().unwrap().success(), "{command:?}");
-        until(|| self.view.mappable().is_empty());
+        until(|| self.view.writable().is_empty());
         self.cut();
         assert_eq!(self.view.last_refusal(), None);
         let before = random::describe(self.mount.path());

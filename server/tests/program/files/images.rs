@@ -1,8 +1,9 @@
-//! The engine repairs a damaged image from another replica.
+//! The engine repairs a damaged image from another replica, and a restore replaces it.
 
-use super::{Files, NODES};
+use super::{Files, NODES, request};
+use quorate_blobs::proto::Blob;
 use quorate_test_rig::{allowances, until};
-use std::{fs, os::unix::fs::FileExt as _, path::PathBuf};
+use std::{fs, os::unix::fs::FileExt as _, path::PathBuf, time::Instant};
 
 const MARKER: &str = "a text that only one block has";
 
@@ -97,4 +98,42 @@ fn verify_fails_and_does_not_hang_if_no_replica_has_an_intact_copy_of_a_block() 
     allowances::repeat_until_undisturbed("all replicas are verified", || files.site.ask("s1", "verify").0 == 0);
     NODES.into_iter().for_each(|node| files.flip(node, MARKER));
     assert_ne!(files.site.ask("s1", "verify").0, 0);
+}
+
+#[test]
+fn an_idle_replica_is_scrubbed_and_repaired_without_a_command() {
+    let mut files = Files::with_marker();
+    let primary = files.primary();
+    let follower = NODES.into_iter().find(|node| *node != primary).unwrap();
+    // Its checkpoint keeps the journal from repairing the block.
+    allowances::repeat_until_undisturbed("all replicas are verified", || files.site.ask("s1", "verify").0 == 0);
+    files.kill(follower);
+    files.flags.push("--verify-every=1s".to_owned());
+    files.sidecar(follower);
+    files.site.until_in_sync("s1");
+    files.flip(follower, MARKER);
+    files.until_repaired(follower, "does not match its checksum");
+}
+
+#[test]
+fn a_retry_of_a_write_in_a_restored_backup_is_not_executed_again() {
+    let files = Files::start(&[]);
+    let pay = |age: Option<u128>| {
+        let mut request = request(Blob { key: "payment".to_owned(), data: b"payment".to_vec() });
+        request.metadata_mut().insert("quorate-request-id", "payment".parse().unwrap());
+        if let Some(age) = age {
+            request.metadata_mut().insert("quorate-request-age", age.to_string().parse().unwrap());
+        }
+        files.site.runtime.block_on(files.client().put(request))
+    };
+    let began = Instant::now();
+    pay(None).unwrap();
+    let backup = files.site.path("backup");
+    assert_eq!(files.site.ask("s1", &format!("repo backup main --to={}", backup.display())).0, 0);
+    files.site.change("s1", "repo remove main --data");
+    files.site.change("s1", &format!("repo restore main --from={}", backup.display()));
+
+    files.write("later");
+    assert_eq!(pay(Some(began.elapsed().as_millis())).unwrap_err().code(), tonic::Code::Aborted);
+    files.assert_written_once("payment");
 }
