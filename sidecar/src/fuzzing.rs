@@ -2,12 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is a finding")]
 
-pub use crate::store::fuzzing::log;
+pub use crate::log::fuzzing::log;
 use crate::{
-    checksum::unseal,
-    payload::Spool,
-    store::size,
-    wire::{Framed, Hello, Versions, decode},
+    log::size,
+    payload::{Spool, checksum::unseal, encoding::decode},
+    peers::wire::{Framed, Hello, Versions},
 };
 use std::{io, path::Path};
 use tokio::io::{AsyncReadExt as _, duplex};
@@ -63,7 +62,7 @@ async fn transcode(mut from: Framed, content: Content, version: u32, spool: &Spo
         to.write_message_head(&head).await?;
         for mut entry in entries {
             assert!(size(&entry) > 0);
-            for payload in crate::store::payloads_mut(&mut entry) {
+            for payload in crate::payload::payloads_mut(&mut entry) {
                 payload.checksum.take_if(|_| version == 1);
                 payload.end().headers();
             }
@@ -91,8 +90,8 @@ impl Wire {
         let mut is_accepted = false;
         let version = Versions::OWN.max;
         // In a stream the checksum keeps nearly all input from this decoder.
-        if let Ok(entry) = crate::packed::decode_entry(&input.to_vec().into()) {
-            crate::store::payloads(&entry).for_each(|payload| _ = payload.end().headers());
+        if let Ok(entry) = crate::peers::packed::decode_entry(&input.to_vec().into()) {
+            crate::payload::payloads(&entry).for_each(|payload| _ = payload.end().headers());
         }
         for content in [Content::Messages, Content::Snapshot] {
             let again = async |bytes: &[u8]| transcode(reader(bytes, version), content, version, &self.0).await;
@@ -100,7 +99,7 @@ impl Wire {
             let Ok(stream) = after_handshake(input, content).await else { continue };
             let Ok(mut checked) = transcode(stream, content, version, &self.0).await else { continue };
             assert!(again(&checked).await.unwrap() == checked);
-            if let Some(bit) = (crate::checksum::of(input, 0) as usize).checked_rem(8 * checked.len()) {
+            if let Some(bit) = (crate::payload::checksum::of(input, 0) as usize).checked_rem(8 * checked.len()) {
                 checked[bit / 8] ^= 1 << (bit % 8);
                 assert!(again(&checked).await.is_err());
             }

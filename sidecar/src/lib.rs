@@ -3,72 +3,51 @@
 //! A [`Sidecar`] is a storage node to supervisors and routers. It wraps any tower service: `quorate sidecar` gives it a connection
 //! ([`connect`]), and a Rust service can give it its own routes. Inside it an [`Engine`] replicates the calls.
 //!
-//! | file | job |
+//! Each directory uses only those below it, and lists its files.
+//!
+//! | directory | job |
 //! |---|---|
-//! | `protocol` | all decisions, as a state machine for each repository |
-//! | `node` | the gRPC server around the engine: routers' calls, control streams, peers, health |
-//! | `engine`, `read`, `write` | the engine's handle: calls of clients, orders of supervisors |
-//! | `front` | the handle for `quorate-files`, which takes clients' calls itself |
-//! | `built_in` | what the service of `quorate-files` offers beyond snapshots |
-//! | `callers` | whose request id it is, and who is throttled |
-//! | `repositories`, `mailbox` | which repositories have a task, what idle ones keep, and how events reach them |
+//! | `node` | the gRPC server around the engine: routers' calls, control streams, health, identity |
+//! | `engine` | the handle for calls of clients and orders of supervisors; periodic work |
 //! | `driver` | the task of one repository, which carries out the protocol's effects |
-//! | `service`, `payload` | calls to the service; their requests and responses, spooled to disk |
-//! | `log`, `store`, `sweep` | one repository's log; the logs and request tables of all on disk, their recovery and expiry |
-//! | `disk`, `metadata` | what may use the free space; how much metadata may wait |
-//! | `link`, `handshake`, `wire`, `packed`, `throttle` | streams between engines, their version, format and rate |
-//! | `checksum` | detects damage on disk and in transit |
-//! | `snapshot` | whole repositories: export, import, transfer and backups |
-//! | `findings`, `transitions` | for operators: lag, imports and divergence; the log lines of a failover |
-//! | `progress` | the repositories whose calls are stalled, and at which step |
-//! | `doubts`, `survey` | the replicas that wait for a check by their primary |
+//! | `snapshot` | transfers of whole repositories, and the copies that are kept of replaced data |
+//! | `service` | calls to the service, and the checks of what they have done |
+//! | `peers` | streams between engines: their version, format and rate |
+//! | `log` | the logs and request tables on disk, their recovery and trimming |
+//! | `reports` | findings, stalls and due checks, for operators and supervisors |
+//! | `payload` | requests and responses, their checksums, and what may use the free space |
+//! | `protocol` | all decisions, without clock or I/O |
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs, unreachable_pub, rustdoc::broken_intra_doc_links, clippy::unwrap_used, clippy::expect_used)]
 
-#[doc(hidden)]
-pub mod built_in;
-mod callers;
-mod checksum;
-mod disk;
-mod doubts;
 mod driver;
 mod engine;
-mod findings;
-#[doc(hidden)]
-pub mod front;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-mod handshake;
-mod link;
 mod log;
-mod mailbox;
-mod metadata;
 mod node;
 mod options;
-mod packed;
 mod payload;
-mod progress;
+mod peers;
 #[doc(hidden)]
 pub mod protocol;
-mod read;
-mod repositories;
+mod reports;
+mod runtime;
 mod service;
 mod snapshot;
-mod store;
-mod survey;
-mod sweep;
-mod throttle;
-mod transitions;
-mod wire;
-mod write;
 
-pub use engine::{Engine, Epochs, Error, Ports};
-pub use link::{Network, Stream};
+pub use driver::{error::Error, parts::Epochs};
+#[doc(hidden)]
+pub use engine::front;
+pub use engine::{Engine, Ports};
 pub use node::{Settings, Sidecar, Simulated, connect};
 pub use options::{Options, ServiceLife};
 pub use payload::Body;
-pub use service::NotSent;
+pub use peers::link::{Network, Stream};
+pub use service::{
+    NotSent,
+    snapshots::{CommandLines, Commands, Data, Methods, Snapshots, proto},
+};
 #[doc(hidden)]
-pub use service::environment::withhold_credentials;
-pub use snapshot::{CommandLines, Commands, Data, Methods, Snapshots, proto};
+pub use service::{environment::withhold_credentials, snapshots::built_in};

@@ -43,7 +43,7 @@ const JOBS: [Job; 5] = [
         include: "proto",
         proto: "quorate/snapshot/v1/snapshot.proto",
         package: "quorate.snapshot.v1",
-        output: "sidecar/src/snapshot/generated.rs",
+        output: "sidecar/src/service/snapshots/generated.rs",
         server: true,
     },
     Job {

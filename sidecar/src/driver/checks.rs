@@ -2,11 +2,13 @@
 
 use super::Driver;
 use crate::{
-    callers::{self, SNAPSHOT_COST},
-    findings::Kind,
-    payload::Payload,
+    payload::{Comparison, Payload, VERIFY, purpose},
     protocol::{Entry, Event, Purpose, Replica, Route, State},
-    service::{self, VERIFY, digests::Comparison, handlers, positions},
+    reports::findings::Kind,
+    service::{
+        callers::{self, SNAPSHOT_COST},
+        handlers, positions,
+    },
 };
 use quorate::rules::{
     ids::Storage,
@@ -20,47 +22,47 @@ const SUSPECTS_MAX: usize = 4;
 
 impl Driver {
     pub(super) fn verify_if_due(&mut self, route: &Route) {
-        let (now, interval) = (self.shared.now(), self.shared.options.verify_interval);
+        let (now, interval) = (self.parts.now(), self.parts.options.verify_interval);
         if self.log.head.verified.zip(interval).is_some_and(|(last, interval)| now.since(Timestamp(last)) >= interval) {
             self.log.head.verified = Some(now.0);
-            let (shared, path, route) = (Arc::clone(&self.shared), Arc::clone(&self.path), route.clone());
+            let (parts, path, route) = (Arc::clone(&self.parts), Arc::clone(&self.path), route.clone());
             // Replicas that differ report that themselves.
-            self.shared.spawn(async move { _ = shared.compare(&path, route, Comparison::Verification).await });
+            self.parts.tasks.spawn(async move { _ = parts.compare(&path, route, Comparison::Verification).await });
         }
     }
 
     pub(super) fn has_former_peer(&self) -> bool {
-        self.route.iter().flat_map(|route| &route.hosts).any(|host| self.shared.runs_version_1(host))
+        self.route.iter().flat_map(|route| &route.hosts).any(|host| self.parts.peers.runs_version_1(host))
     }
 
     /// For each entry that is logged.
     pub(super) fn sample_if_due(&self, entry: &Entry<Payload>) {
-        let shared = &self.shared;
-        let now = shared.now();
+        let parts = &self.parts;
+        let now = parts.now();
         let route = self.route.as_ref().filter(|route| route.claim.epoch == entry.position.epoch);
         let write = entry.write.as_ref().filter(|write| write.digest.is_some());
         let Some((route, write)) = route.zip(write) else { return };
-        let is_possible = service::purpose(&write.request) == Purpose::Write
+        let is_possible = purpose(&write.request) == Purpose::Write
             && route.hosts.len() > 1
-            && !shared.options.sample_timeout.is_zero()
+            && !parts.options.sample_timeout.is_zero()
             && self.log.head.unsampled_until.is_none_or(|until| until <= now.0)
-            && shared.doubts.has_digest() != Some(false)
+            && parts.service.digests.are_offered() != Some(false)
             && !self.has_former_peer();
-        if !is_possible || !shared.sampler().try_begin(now, &write.request.method) {
+        if !is_possible || !parts.service.sampler().try_begin(now, &write.request.method) {
             return;
         }
 
-        let (shared, path, route) = (Arc::clone(shared), Arc::clone(&self.path), route.clone());
+        let (parts, path, route) = (Arc::clone(parts), Arc::clone(&self.path), route.clone());
         let method = write.request.method.clone();
-        self.shared.spawn(async move {
-            _ = shared.compare(&path, route, Comparison::Sample { method: method.clone() }).await;
-            shared.sampler().end(shared.now(), &method);
+        self.parts.tasks.spawn(async move {
+            _ = parts.compare(&path, route, Comparison::Sample { method: method.clone() }).await;
+            parts.service.sampler().end(parts.now(), &method);
         });
     }
 
     /// Also of a replica in doubt, which a takeover must not prefer to an intact one.
     pub(super) async fn is_newly_damaged(&mut self, replica: &Replica<Payload>) -> bool {
-        let Some(service) = self.shared.snapshots.built_in() else { return false };
+        let Some(service) = self.parts.service.snapshots.built_in() else { return false };
         matches!(replica.state(), State::At(_) | State::Doubtful(_))
             && replica.execution().is_none()
             && service.is_newly_damaged(&self.path, self.log.head.has_data).await
@@ -70,22 +72,22 @@ impl Driver {
     pub(super) async fn has_lost_writes(&mut self, replica: &Replica<Payload>) -> bool {
         let is_certain = replica.state().position().is_some() && replica.execution().is_none();
         let has_lost =
-            is_certain && positions::has_lost_writes(&self.shared, &self.path, self.log.head.last_write).await;
+            is_certain && positions::has_lost_writes(&self.parts.service, &self.path, self.log.head.last_write).await;
         if has_lost {
             let why = "the service's position is before a write that it has confirmed, so the replica imports";
             tracing::error!(path = &*self.path, "{why}");
-            self.shared.findings.note(&self.path, &self.shared.name, Kind::Position, why.to_owned());
+            self.parts.findings.note(&self.path, &self.parts.name, Kind::Position, why.to_owned());
         }
         has_lost
     }
 
     pub(super) fn inspect(&mut self) {
-        let (shared, path) = (Arc::clone(&self.shared), Arc::clone(&self.path));
+        let (parts, path) = (Arc::clone(&self.parts), Arc::clone(&self.path));
         let last_write = self.log.head.last_write;
         self.work.spawn(async move {
-            shared.until_surveyed().await;
-            handlers::until_ended(&shared, &path).await;
-            Event::Inspected(positions::applied_once_reachable(&shared, &path, last_write).await)
+            parts.service.handlers.until_surveyed().await;
+            handlers::until_ended(&parts.service, &path).await;
+            Event::Inspected(positions::applied_once_reachable(&parts.service, &path, last_write).await)
         });
     }
 
@@ -94,8 +96,8 @@ impl Driver {
         let Some(claim) = &self.durable.fence else { return };
         let is_in_doubt = matches!(state, State::Doubtful(_));
         match (std::mem::replace(&mut self.is_in_doubt, is_in_doubt), state) {
-            (false, State::Doubtful(_)) => self.shared.doubts.add(claim.repository, CheckKind::Confirm),
-            (true, State::At(_)) => self.shared.doubts.forget(claim.repository, CheckKind::Confirm),
+            (false, State::Doubtful(_)) => self.parts.checks.add(claim.repository, CheckKind::Confirm),
+            (true, State::At(_)) => self.parts.checks.forget(claim.repository, CheckKind::Confirm),
             _ => {}
         }
     }
@@ -106,20 +108,20 @@ impl Driver {
             self.log.head.has_other_digest = request.method == VERIFY;
             let method = self.suspects(request, self.log.head.index() + 1).await;
             tracing::error!(path = &*self.path, method, "this replica's result differs from the primary's");
-            self.shared.findings.set(&self.path, &self.shared.name, Condition::Diverged { method });
+            self.parts.findings.set(&self.path, &self.parts.name, Condition::Diverged { method });
         }
     }
 
     pub(super) fn report_loss(&self, replica: &Storage) {
         let why = format!("{replica} may have acknowledged writes that the primary lacks");
-        if !self.shared.findings.has(&self.path, replica, Kind::Lost) {
+        if !self.parts.findings.has(&self.path, replica, Kind::Lost) {
             tracing::error!(path = &*self.path, "{why}");
         }
-        self.shared.findings.note(&self.path, replica, Kind::Lost, why);
+        self.parts.findings.note(&self.path, replica, Kind::Lost, why);
     }
 
     pub(super) async fn report_outvoted(&mut self, index: u64) {
-        let entry = self.log.entries(index..index + 1).await.ok().flatten().and_then(|mut entries| entries.pop());
+        let entry = self.entries(index..index + 1).await.ok().flatten().and_then(|mut entries| entries.pop());
         let request = entry.and_then(|entry| entry.write).map(|write| write.request);
         if request.as_ref().is_some_and(|request| self.charge_settlement(request)) {
             self.log.head.has_lost_settlement = true;
@@ -130,7 +132,7 @@ impl Driver {
             None => None,
         };
         tracing::error!(path = &*self.path, method, "the replicas agree on another result than this primary's");
-        self.shared.findings.set(&self.path, &self.shared.name, Condition::Outvoted { method });
+        self.parts.findings.set(&self.path, &self.parts.name, Condition::Outvoted { method });
     }
 
     /// Returns whether it is a settlement, whose difference is expected. Each node charges it, because any may be the next primary.
@@ -142,7 +144,7 @@ impl Driver {
             "a failed write may have changed the primary's data, which costs a snapshot"
         );
         if let Some(fingerprint) = request.fingerprint {
-            callers::charge(&self.shared, &self.path, method, fingerprint.caller, SNAPSHOT_COST);
+            callers::charge(&self.parts.service, &self.path, method, fingerprint.caller, SNAPSHOT_COST);
         }
         true
     }
@@ -154,7 +156,8 @@ impl Driver {
         }
         let Comparison::Sample { method } = Comparison::of(request) else { return None };
         let log = self.log.head.log;
-        let mut others = self.shared.blocking(move |store| store.methods_before(log, index)).await.unwrap_or_default();
+        let mut others =
+            self.parts.logs.blocking(move |store| store.methods_before(log, index)).await.unwrap_or_default();
         others.retain(|other| other != method);
         Some(Vec::from_iter([method.clone()].into_iter().chain(others).take(SUSPECTS_MAX)).join(" or "))
     }

@@ -1,27 +1,41 @@
 //! The task of one repository: feeds events to its [`Replica`], and carries out the effects. It decides nothing.
+//!
+//! | file | job |
+//! |---|---|
+//! | `parts` | what all tasks use, and how calls reach them |
+//! | `repositories`, `mailbox` | which repositories have a task, what idle ones keep, and the events of a task |
+//! | `metadata`, `error` | how much metadata may wait; why a call ends without a response |
+//! | `checks`, `catch_up`, `alarm` | a task's checks of the service, its watch over a copier's order, and its timer |
 
 mod alarm;
 mod catch_up;
 mod checks;
+pub(crate) mod error;
+pub(crate) mod mailbox;
+pub(crate) mod metadata;
+pub(crate) mod parts;
+pub(crate) mod repositories;
 
 use crate::{
-    engine::{Error, Shared},
-    findings::Kind,
-    link::{Link, Outgoing},
-    log::Log,
-    mailbox::{Event, Mailbox, Notice, random},
-    payload::Payload,
-    progress::Activity,
-    protocol::{
-        self, Action, Call, CallId, Context, Doubt, Durable, Effect, Extent, Input, Lag, Message, Replica, Request,
-        RequestKind, Route, Standing, Suspended,
+    log::{Log, Trim},
+    payload::{Payload, VERIFY, purpose},
+    peers::{
+        link::{Link, Outgoing},
+        wire::MessageHead,
     },
-    service::{self, execution::Job, sampling::SLOW_FACTOR, succeeds},
-    snapshot::{self, Fetched, Replaced, outvoted},
-    store::{self, Trim},
-    wire::MessageHead,
+    protocol::{
+        self, Action, Call, CallId, Context, Doubt, Durable, Effect, Entry, Extent, Input, Lag, Message, Replica,
+        Request, RequestKind, Route, Standing, Suspended,
+    },
+    reports::{findings::Kind, progress::Activity},
+    runtime::random,
+    service::{execution::Job, sampling::SLOW_FACTOR, succeeds},
+    snapshot::{self, Export, Fetched, Replaced, outvoted},
 };
+use error::Error;
 use futures_util::FutureExt as _;
+use mailbox::{Event, Mailbox, Notice};
+use parts::Parts;
 use quorate::rules::{ids::Storage, sidecar::Condition, time::Timestamp};
 use std::{collections::HashMap, io, ops::Range, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use tokio::{
@@ -44,7 +58,7 @@ enum Snapshot {
 }
 
 struct Driver {
-    shared: Arc<Shared>,
+    parts: Arc<Parts>,
     path: Arc<str>,
     mailbox: Mailbox,
     log: Log,
@@ -69,16 +83,16 @@ struct Driver {
     fetches: JoinSet<()>,
 }
 
-pub(crate) async fn run(
-    shared: Arc<Shared>,
+async fn run(
+    parts: Arc<Parts>,
     path: Arc<str>,
     suspended: Option<Suspended>,
     mailbox: Mailbox,
     mut events: mpsc::UnboundedReceiver<Box<Event>>,
 ) {
     let mut driver = Driver {
-        log: Log::new(Arc::clone(&shared), Arc::clone(&path)),
-        shared,
+        log: Log::new(Arc::clone(&parts.logs), Arc::clone(&path), parts.options.service_life),
+        parts,
         path,
         mailbox,
         durable: Durable::default(),
@@ -111,7 +125,7 @@ pub(crate) async fn run(
     let retire = async move {
         // The next task must not call the service beside this one.
         while driver.work.join_next().await.is_some() {}
-        driver.shared.repositories.retire(&driver.path, None, || true);
+        driver.parts.repositories.retire(&driver.path, None, || true);
         drop(driver);
     };
     tokio::join!(refuse, retire);
@@ -128,17 +142,17 @@ impl Driver {
         let context = Context {
             extent: self.log.head.extent,
             confirmed: self.log.head.confirmed,
-            has_lost_log: self.shared.store.has_lost_log(),
-            purpose: service::purpose,
+            has_lost_log: self.parts.logs.store.has_lost_log(),
+            purpose: purpose,
         };
-        let mut replica = Replica::new(self.shared.name.clone(), stored, context, random(), suspended);
-        let (mut wake, mut reported): (Option<Timestamp>, _) = (None, self.shared.now());
+        let mut replica = Replica::new(self.parts.name.clone(), stored, context, random(), suspended);
+        let (mut wake, mut reported): (Option<Timestamp>, _) = (None, self.parts.now());
         let mut alarm = alarm::Alarm::new();
         loop {
             if replica.is_at_rest() {
                 self.resting.clear();
             }
-            let now = self.shared.now();
+            let now = self.parts.now();
             self.mailbox.progress.end_step(now, replica.wait(now));
             self.mailbox.progress.set_activity(self.activity());
             let next = tokio::select! {
@@ -148,7 +162,7 @@ impl Driver {
                     Some(Event::Done(done?))
                 }
                 Some(event) = events.recv() => Some(*event),
-                () = alarm.until(self.shared.instant(wake.unwrap_or(now.after(LINGER)))) => None,
+                () = alarm.until(self.parts.logs.clock.instant(wake.unwrap_or(now.after(LINGER)))) => None,
             };
             let input = match next {
                 Some(event) => self.accept(event, &replica),
@@ -157,16 +171,16 @@ impl Driver {
                     self.report(replica.lags()).await?;
                     // The table and this task have one sender each.
                     let may_end = || replica.is_idle() && events.is_empty() && events.sender_strong_count() == 2;
-                    if self.shared.repositories.retire(&self.path, replica.suspend(), may_end) {
+                    if self.parts.repositories.retire(&self.path, replica.suspend(), may_end) {
                         return Ok(());
                     }
                     None
                 }
             };
-            let began = self.shared.now();
+            let began = self.parts.now();
             self.mailbox.progress.begin_step(began);
             // Fails after damage: what the replica has in memory must confirm nothing any more.
-            self.shared.store.lease()?;
+            self.parts.logs.store.lease()?;
             let Some((input, told)) = input else { continue };
             if self.is_newly_damaged(&replica).await || self.has_lost_writes(&replica).await {
                 self.step(&mut replica, Input::Resync.into()).await?;
@@ -191,7 +205,7 @@ impl Driver {
         mut event: protocol::Event<Payload>,
     ) -> io::Result<Option<Timestamp>> {
         loop {
-            let output = replica.step(self.shared.now(), event);
+            let output = replica.step(self.parts.now(), event);
             let mut result = None;
             for action in output.actions {
                 match action {
@@ -200,7 +214,7 @@ impl Driver {
                     Action::Inspect => self.inspect(),
                     Action::ReportLoss(replica) => self.report_loss(&replica),
                     Action::Log(transition) => {
-                        self.shared.transitions.log(&self.path, self.durable.fence.as_ref(), &transition)
+                        self.parts.transitions.log(&self.path, self.durable.fence.as_ref(), &transition)
                     }
                 }
             }
@@ -215,14 +229,14 @@ impl Driver {
         for (storage, lag) in lags {
             let index = match lag {
                 Lag::At(index) => index,
-                Lag::AtMost(index) => index.min(self.shared.findings.lags_at(&self.path, &storage).unwrap_or(index)),
+                Lag::AtMost(index) => index.min(self.parts.findings.lags_at(&self.path, &storage).unwrap_or(index)),
             };
             if let Some(writes) = self.log.head.index().checked_sub(index).filter(|writes| *writes > 0) {
                 let bytes = self.log.alone(move |store, _, head| store.bytes_after(head, index)).await?;
                 found.push((storage, index, Condition::Lagging { writes, bytes }));
             }
         }
-        self.shared.findings.set_lags(&self.path, found);
+        self.parts.findings.set_lags(&self.path, found);
         Ok(())
     }
 
@@ -230,10 +244,10 @@ impl Driver {
     async fn persist(&mut self, durable: Durable) -> io::Result<()> {
         let is_new = (&durable.fence, durable.recorded) != (&self.durable.fence, self.durable.recorded);
         if let Some(claim) = durable.fence.as_ref().filter(|_| is_new) {
-            self.shared.epochs.store(claim, durable.recorded).await?;
+            self.parts.epochs.store(claim, durable.recorded).await?;
         }
         if durable.doubt.is_none() || durable.fence != self.durable.fence {
-            self.shared.findings.clear(&self.path, &self.shared.name, Kind::Blocked);
+            self.parts.findings.clear(&self.path, &self.parts.name, Kind::Blocked);
         }
         self.durable = durable;
         self.log.persist(&self.durable).await
@@ -250,7 +264,7 @@ impl Driver {
             Event::Input(input) => input,
             Event::Done(event) | Event::Message { message: event, .. } => return Some((event, None)),
             Event::SlowDigest(took) => {
-                self.log.head.unsampled_until = Some(self.shared.now().0 + took * SLOW_FACTOR);
+                self.log.head.unsampled_until = Some(self.parts.now().0 + took * SLOW_FACTOR);
                 return None;
             }
             Event::Call(id, call, caller) => {
@@ -274,7 +288,7 @@ impl Driver {
             }
             Event::Trim(Trim { log, expired, oversize, excess }) => {
                 // Only a lack of space may make an import futile.
-                let oversize = replica.snapshot_pin(self.shared.now()).map_or(oversize, |pin| oversize.min(pin));
+                let oversize = replica.snapshot_pin(self.parts.now()).map_or(oversize, |pin| oversize.min(pin));
                 (log == self.log.head.log).then_some(Input::Trim { expired, excess: excess.max(oversize) })?
             }
             Event::LogDamaged => return None,
@@ -305,9 +319,9 @@ impl Driver {
         effect: Effect<Payload>,
         replica: &Replica<Payload>,
     ) -> io::Result<Option<Input<Payload>>> {
-        let (shared, path) = (Arc::clone(&self.shared), Arc::clone(&self.path));
+        let (parts, path) = (Arc::clone(&self.parts), Arc::clone(&self.path));
         if matches!(effect, Effect::Release(_) | Effect::Respond(..)) && std::mem::take(&mut self.is_blocked) {
-            shared.findings.clear(&path, &shared.name, Kind::Blocked);
+            parts.findings.clear(&path, &parts.name, Kind::Blocked);
         }
         match effect {
             Effect::Persist(durable) => self.persist(durable).await?,
@@ -323,7 +337,7 @@ impl Driver {
                 // A snapshot's ticket is random, and has served as the number of the log while its rows were stored.
                 let log = snapshot.unwrap_or_else(random);
                 self.end_snapshot(log, Some(replica.state()));
-                self.log.head.changed = Some(shared.now().0);
+                self.log.head.changed = Some(parts.now().0);
                 self.log.head.has_data |= snapshot.is_some();
                 self.log.alone(move |store, path, head| store.reset(path, head, log, start)).await?;
             }
@@ -332,7 +346,7 @@ impl Driver {
             Effect::Execute { request, .. } => {
                 let execution =
                     replica.execution().ok_or_else(|| io::Error::other("the protocol executes no entry"))?;
-                let is_digest = request.method == service::VERIFY;
+                let is_digest = request.method == VERIFY;
                 self.in_service = Some(Activity::in_service(if is_digest { "digest" } else { "write" }));
                 if is_digest {
                     // A crash during a digest leaves no doubt.
@@ -342,7 +356,8 @@ impl Driver {
                 let route = self.route.as_ref().filter(|_| execution.expected.is_none());
                 let hosts = route.map(|route| route.hosts.clone()).unwrap_or_default();
                 let job = Job {
-                    shared,
+                    service: Arc::clone(&parts.service),
+                    peers: Arc::clone(&parts.peers),
                     path,
                     request,
                     execution,
@@ -360,10 +375,8 @@ impl Driver {
                 self.in_service = Some(Activity::in_service("export"));
                 let (pause, ended) = oneshot::channel();
                 self.work.spawn(ended.map(move |_| Input::ExportFixed(call).into()));
-                self.finish(
-                    call,
-                    Ok(Notice::Export { header, responses: shared.store.responses(self.log.head.log)?, pause }),
-                );
+                let responses = parts.logs.store.responses(self.log.head.log)?;
+                self.finish(call, Ok(Notice::Export(Box::new(Export { header, responses, pause }))));
             }
             Effect::FetchSnapshot(ticket, claim) => {
                 let Some(attempt) = self.begin_snapshot(ticket, &claim, replica.state()) else {
@@ -371,7 +384,7 @@ impl Driver {
                 };
                 let mailbox = self.mailbox.clone();
                 let fetching = self.fetches.spawn(async move {
-                    let fetched = snapshot::fetch(&shared, &path, claim, attempt).await;
+                    let fetched = snapshot::fetch(&parts.transfers, &path, claim, attempt).await;
                     mailbox.post(Event::Fetched(ticket, fetched.map(Box::new)));
                 });
                 self.snapshots.insert(ticket, Snapshot::Fetching(fetching));
@@ -395,7 +408,8 @@ impl Driver {
                     Some(Doubt::Uncertain) if head.extent < Some(Extent::Data) => Replaced::Uncertain,
                     _ => Replaced::Other,
                 };
-                self.work.spawn(async move { snapshot::import(&shared, &path, ticket, *stream, replaced).await });
+                self.work
+                    .spawn(async move { snapshot::import(&parts.transfers, &path, ticket, *stream, replaced).await });
             }
             Effect::Remove => {
                 self.in_service = Some(Activity::in_service("deletion"));
@@ -404,10 +418,10 @@ impl Driver {
                 self.log.alone(|store, path, head| store.purge(path, head)).await?;
                 self.work.spawn(async move {
                     let removal = async {
-                        outvoted::erase(&shared, &path).await?;
-                        shared.snapshots.remove(&path).await
+                        outvoted::erase(&parts.transfers, &path).await?;
+                        parts.service.snapshots.remove(&path).await
                     };
-                    Input::Removed(succeeds(&shared, &path, "removal", removal).await).into()
+                    Input::Removed(succeeds(&parts.service, &path, "removal", removal).await).into()
                 });
             }
             Effect::Diverged(request) => self.report_divergence(&request).await,
@@ -427,11 +441,16 @@ impl Driver {
             _ => None,
         };
         if let Some(why) = why {
-            self.shared.findings.block(&self.path, &self.shared.name, request.claim.repository, why);
+            self.parts.findings.block(&self.path, &self.parts.name, request.claim.repository, why);
             self.is_blocked = true;
         }
         // The protocol asks again.
-        _ = self.shared.supervisors.try_send((Arc::clone(&self.path), request));
+        _ = self.parts.supervisors.try_send((Arc::clone(&self.path), request));
+    }
+
+    /// `None`: one of them is unreadable, and the log will be trimmed.
+    async fn entries(&mut self, indexes: Range<u64>) -> io::Result<Option<Vec<Entry<Payload>>>> {
+        Ok(self.log.entries(indexes).await?.map_err(|trim| self.mailbox.post(Event::Trim(trim))).ok())
     }
 
     async fn send(
@@ -443,17 +462,17 @@ impl Driver {
     ) -> io::Result<()> {
         let mut indexes = 0..0;
         let message = message.map(|of_message| indexes = of_message);
-        let Some(entries) = self.log.entries(indexes).await? else { return Ok(()) };
-        if self.shared.silent.contains(&to) {
+        let Some(entries) = self.entries(indexes).await? else { return Ok(()) };
+        if self.parts.peers.silent.contains(&to) {
             // The message is sent all the same: the node may be back.
             self.mailbox.input(Input::Disconnected(to.clone()));
         }
         let way = (to, is_throttled);
-        if entries.iter().map(store::size).sum::<u64>() > SHARED_BYTES_MAX && !self.own_links.contains_key(&way) {
-            self.own_links.insert(way.clone(), Link::to(&self.shared, way.0.clone()));
+        if entries.iter().map(crate::log::size).sum::<u64>() > SHARED_BYTES_MAX && !self.own_links.contains_key(&way) {
+            self.own_links.insert(way.clone(), Link::to(&self.parts.peers, way.0.clone()));
         }
         // Later messages take the same way, or they would overtake the large one.
-        let link = self.own_links.get(&way).cloned().unwrap_or_else(|| self.shared.link(way.0, is_throttled));
+        let link = self.own_links.get(&way).cloned().unwrap_or_else(|| self.parts.peers.link(way.0, is_throttled));
         let head = MessageHead {
             path: Arc::clone(&self.path),
             message: message.map(|()| entries.len() as u64),

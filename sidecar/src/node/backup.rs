@@ -1,7 +1,7 @@
 //! Serves a supervisor's [`BackupCall`].
 
 use super::{Node, calls::Ended};
-use crate::{Error, protocol::Refusal, wire::unless_stalled};
+use crate::{driver::error::Error, peers::wire::unless_stalled, protocol::Refusal};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryFutureExt as _, stream};
 use quorate::{

@@ -2,8 +2,9 @@
 
 use super::Node;
 use crate::{
-    Body, Error,
-    front::Attempt,
+    driver::error::Error,
+    engine::front::Attempt,
+    payload::Body,
     protocol::{Claim, Refusal, RequestId, Retry, Route},
     service::{ROLE_KEY, new_paths},
 };
@@ -160,7 +161,7 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
     let claim = route.claim.clone();
     let arrived = tokio::time::Instant::now();
     if headers.contains_key(CREATED_KEY)
-        && let Err(why) = Box::pin(new_paths::check(&node.engine.shared, &path)).await
+        && let Err(why) = Box::pin(new_paths::check(&node.engine.parts.service, &node.engine.parts.logs, &path)).await
     {
         let why = format!("the path {path:?} is not allowed for a new repository: {why}");
         return Err(Ended::new(Outcome::Invalid, Code::InvalidArgument, why));
@@ -170,7 +171,7 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
     let plain = |body: GrpcBody| Body::new(body.map_err(Into::into));
     let response = match (&node.front, write) {
         (Some(front), _) => {
-            let reserved = node.engine.shared.metadata.reserve(&head.headers);
+            let reserved = node.engine.parts.metadata.reserve(&head.headers);
             let _reservation = reserved.map_err(|error| Ended::of(error, &claim))?;
             front.call(node.primary(&path, route), write, Request::from_parts(head, plain(body))).await
         }

@@ -1,7 +1,7 @@
 //! The control streams of supervisors. Over them the engine asks for what needs the database, so it needs no address or credential of it.
 
 use super::{Node, bursts::Bursts, holdings, usage};
-use crate::{Error, doubts::CheckResult, snapshot::attempts::Failure};
+use crate::{driver::error::Error, protocol::blame::Failure, reports::checks::CheckResult};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate::{
@@ -75,7 +75,7 @@ pub(super) async fn forward(node: Arc<Node>, requests: mpsc::Receiver<(Arc<str>,
     let mut bursts = Bursts::of(requests);
     while let Some(batch) = bursts.next_batch().await {
         // Not a counter: a primary that asks two things at a time would never get past one of two supervisors.
-        let turn = crate::mailbox::random() as usize;
+        let turn = crate::runtime::random() as usize;
         for (path, request) in batch {
             let id = request.id;
             if node.supervisors.ask(turn, &path, request).is_none() {
@@ -95,11 +95,11 @@ pub(super) async fn accept(node: Arc<Node>, request: http::Request<Body>) -> htt
 }
 
 async fn run(node: Arc<Node>, incoming: Streaming<Bytes>, outgoing: Outgoing) {
-    let number = crate::mailbox::random();
+    let number = crate::runtime::random();
     let Err(status) = serve(&node, number, incoming, &outgoing).await;
     let awaited = node.supervisors.all().remove(&number).into_iter().flat_map(|supervisor| supervisor.awaited);
     awaited.for_each(|(path, id)| node.engine.order(&path, Order::Reply(id, Reply::Failed)));
-    node.engine.release_checks(number);
+    node.engine.parts.checks.release(number);
     _ = outgoing.try_send(Err(status));
 }
 
@@ -262,7 +262,7 @@ impl Session<'_> {
 
         let mut details = Box::new(node.engine.details());
         node.membership.identity.describe(&mut details);
-        details.runs_commands = node.engine.shared.snapshots.runs_commands();
+        details.runs_commands = node.engine.parts.service.snapshots.runs_commands();
         details.programs = node.front.as_ref().map(|front| front.report());
         details.certificate_expiry.clone_from(&node.certificate_expiry.borrow());
         let (mut findings, totals) = node.engine.findings();
@@ -287,7 +287,7 @@ impl Session<'_> {
         let Hello { storage, addresses, .. } = &self.hello;
         if addresses.len() <= WARM_NODES_MAX {
             for peer in addresses.keys().filter(|peer| *peer != storage) {
-                self.node.engine.shared.link(peer.clone(), false).warm();
+                self.node.engine.parts.peers.link(peer.clone(), false).warm();
             }
         }
     }
@@ -297,7 +297,7 @@ impl Session<'_> {
     }
 
     fn end_check(&self, check: Check, result: CheckResult) -> Result<(), Status> {
-        self.node.engine.end_check(self.number, check, result);
+        self.node.engine.parts.checks.end(self.number, check, result);
         self.ask_for_checks()
     }
 
@@ -305,7 +305,7 @@ impl Session<'_> {
         if self.version < 2 || !self.is_deciding {
             return Ok(());
         }
-        let checks = self.node.engine.take_checks(self.number);
+        let checks = self.node.engine.parts.checks.take(self.number);
         if checks.is_empty() { Ok(()) } else { send(self.outgoing, &SidecarMessage::Checks(checks)) }
     }
 }

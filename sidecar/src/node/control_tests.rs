@@ -1,7 +1,6 @@
 //! The sidecar's end of the control streams. The supervisors are scripts.
 
-use super::control::accept;
-use crate::{Settings, Sidecar};
+use super::{Settings, Sidecar, control::accept};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, stream};
 use quorate::{
@@ -41,7 +40,7 @@ pub(super) fn hello(addresses: &[(&str, &str)]) -> Hello {
 
 fn doubt(sidecar: &Sidecar, repository: i64) -> Check {
     let check = Check { repository: RepositoryId(repository), kind: CheckKind::Confirm };
-    sidecar.node.engine.shared.doubts.add(check.repository, check.kind);
+    sidecar.node.engine.parts.checks.add(check.repository, check.kind);
     check
 }
 
@@ -142,7 +141,7 @@ async fn many_doubts_clear_without_waiting_for_heartbeats() {
     for repository in 0..10_000 {
         doubt(&sidecar, repository);
     }
-    sidecar.node.engine.shared.doubts.set_has_digest(false);
+    sidecar.node.engine.parts.service.digests.set_offered(false);
     let mut supervisor = Supervisor::speaking(&sidecar, Versions::OWN).await;
     let (mut checks, details) = supervisor.heartbeat(true).await;
     assert_eq!((checks.len(), details.doubts.total, details.doubts.listed.len()), (128, 10_000, 1_000));
@@ -180,7 +179,7 @@ async fn a_doubt_that_returns_during_its_check_is_checked_again() {
     let check = doubt(&sidecar, 1);
     let mut supervisor = Supervisor::speaking(&sidecar, Versions::OWN).await;
     assert_eq!(supervisor.heartbeat(true).await.0, [check]);
-    sidecar.node.engine.shared.doubts.forget(check.repository, check.kind);
+    sidecar.node.engine.parts.checks.forget(check.repository, check.kind);
     doubt(&sidecar, 1);
     supervisor.send(SupervisorMessage::Checked(check));
     assert_eq!(supervisor.heartbeat(true).await.1.doubts.total, 1);

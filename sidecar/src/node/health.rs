@@ -1,7 +1,7 @@
 //! Whether the node serves, and why not. Its service needs no health service: any response shows that it runs.
 
 use super::Node;
-use crate::{Snapshots, service::Channel};
+use crate::service::{Channel, snapshots::Snapshots};
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full, Limited};
 use std::{collections::BTreeMap, error::Error as _, sync::Arc, time::Duration};
@@ -102,7 +102,7 @@ pub(super) async fn watch_service(node: Arc<Node>, service: Channel, snapshots: 
                 }
                 // A status of the service itself has no source.
                 Err(status) if status.source().is_some() || status.code() == Code::Unavailable => {
-                    node.engine.shared.positions.service_ended();
+                    node.engine.parts.service.positions.service_ended();
                     Err(format!("its service is not there: {}", status.message()))
                 }
                 _ => Ok(()),

@@ -1,7 +1,7 @@
 //! Tells a supervisor what this node has at a path, by its log and by the sizes that its service reports.
 
 use super::Node;
-use crate::{Snapshots, store::Store};
+use crate::{log::Store, service::snapshots::Snapshots};
 use futures_util::{TryStreamExt as _, future::ready};
 use quorate::rules::sidecar::{Holding, HoldingsQuery, Inventory};
 use std::{io, sync::Arc, time::Duration};
@@ -76,16 +76,16 @@ fn load(store: &Store, paths: Vec<String>) -> io::Result<Vec<Holding>> {
 }
 
 pub(super) async fn find(node: &Node, query: HoldingsQuery) -> io::Result<Vec<Holding>> {
-    let shared = &node.engine.shared;
+    let parts = &node.engine.parts;
     let mut holdings = match query {
         HoldingsQuery::After(path) => {
-            shared.blocking(move |store| load(store, store.paths_after(path.as_deref(), PAGE)?)).await?
+            parts.logs.blocking(move |store| load(store, store.paths_after(path.as_deref(), PAGE)?)).await?
         }
         HoldingsQuery::Unlogged => unlogged(node).await?,
-        HoldingsQuery::Logs(paths) => shared.blocking(move |store| load(store, paths)).await?,
+        HoldingsQuery::Logs(paths) => parts.logs.blocking(move |store| load(store, paths)).await?,
         HoldingsQuery::Paths(paths) => {
             let is_fresh = node.meter.sized.refresh(&*node.meter.snapshots).await;
-            let mut holdings = shared.blocking(move |store| load(store, paths)).await?;
+            let mut holdings = parts.logs.blocking(move |store| load(store, paths)).await?;
             for held in &mut holdings {
                 // An earlier listing may have data that this sidecar has deleted since.
                 held.has_size = (is_fresh || held.claim.is_none()) && node.meter.sized.contains(&held.path);
@@ -111,7 +111,7 @@ async fn unlogged(node: &Node) -> io::Result<Vec<Holding>> {
             Err(error) if error.kind() != io::ErrorKind::Unsupported => return Err(error),
             Ok(None) | Err(_) => break,
         };
-        let holdings = node.engine.shared.blocking(move |store| load(store, paths)).await?;
+        let holdings = node.engine.parts.logs.blocking(move |store| load(store, paths)).await?;
         found.extend(
             holdings.into_iter().filter(|held| held.position.is_none()).map(|held| Holding { has_size: true, ..held }),
         );
@@ -170,8 +170,8 @@ mod tests {
         sidecar.node.membership.join(&hello(&[]), &Default::default()).await.unwrap();
         let engine = &sidecar.node.engine;
         let position = Some(Position { epoch: "1.1".parse().unwrap(), index: 4, run: 0 });
-        engine.shared.store.reset("p", &mut Default::default(), 1, position).unwrap();
-        let held = || load(&engine.shared.store, vec!["p".to_owned()]).unwrap()[0].position;
+        engine.parts.logs.store.reset("p", &mut Default::default(), 1, position).unwrap();
+        let held = || load(&engine.parts.logs.store, vec!["p".to_owned()]).unwrap()[0].position;
 
         let removal = Claim { repository: RepositoryId(2), epoch: "1.2".parse().unwrap(), primary: None };
         engine.command("p", Command::Fence(removal.clone())).await.unwrap();

@@ -1,22 +1,23 @@
-//! Stores this process's stamps and remembers those of the others, by the rules of [`Lineage`] and [`Sightings`].
-//!
-//! A process that hears of a stamp which its disk lacks is **displaced**: it closes all connections, and neither serves nor replicates. It forks
-//! at once if that stamp is an earlier process's. From a later one it takes the name back only if a supervisor goes on watching this one.
+//! Stores this process's stamps and remembers those of the others, as its [`Tenancy`] decides. While it is displaced or fenced it closes
+//! all connections, and neither serves nor replicates.
 
 use super::{
     health::{Cause, Health},
     identity_files::{ClusterMemory, Files},
     membership::NO_SUPERVISOR,
 };
-use crate::mailbox::random;
+use crate::{
+    protocol::tenancy::Tenancy,
+    runtime::{Clock, random},
+};
 use quorate::{
     elsewhere,
     rules::{
-        backoff::Backoff,
         epoch::Epoch,
         ids::{ClusterId, EpochLogId, Storage},
         recovery::Seal,
         sidecar::{Details, Lineage, Responder, Roster, Sightings, Stamp, ToSidecar},
+        time::Timestamp,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -35,16 +36,13 @@ use tokio_util::sync::CancellationToken;
 
 /// The pause between two stamps. A copy of the disk is noticed if its original has been seen for this long afterwards.
 const TICK: Duration = Duration::from_millis(500);
-/// How long a displaced process waits before it takes its name back. Two take turns while supervisors disagree about the address.
-const RECLAIM: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 const DISPLACED: &str =
     "another process has run under its name: stop one of them, and give all supervisors the same address";
 pub(super) const FENCED: &str = "`quorate recover` has fenced it, and must run to its end";
 
 pub(super) struct Identity {
     pub(super) responder: Responder,
-    /// The identity of the epoch log, without a fork.
-    disk: EpochLogId,
+    clock: Clock,
     state: Mutex<State>,
     /// Locked from the choice of the next stamp until it is published.
     files: Arc<tokio::sync::Mutex<Files>>,
@@ -55,27 +53,17 @@ pub(super) struct Identity {
 }
 
 struct State {
-    lineage: Lineage,
-    log: EpochLogId,
-    roster: Roster,
+    tenancy: Tenancy,
     highest: Option<Epoch>,
     /// As a supervisor has last named them.
     addresses: BTreeMap<Storage, String>,
     seal: Option<Seal>,
     /// The last heartbeat of a supervisor that reaches its database.
     watched_at: Option<Instant>,
-    displacement: Option<Displacement>,
-    reclaim: Backoff,
     /// Cancelled by a displacement.
     connections: CancellationToken,
     /// Ends the streams to and from each peer.
     streams: BTreeMap<Storage, CancellationToken>,
-}
-
-struct Displacement {
-    /// A supervisor that still watches this process then makes it fork.
-    until: Instant,
-    may_fork: bool,
 }
 
 /// What each side of a stream between sidecars says first.
@@ -99,10 +87,6 @@ impl State {
     fn close_connections(&mut self) {
         self.streams.clear();
         std::mem::take(&mut self.connections).cancel();
-    }
-
-    fn seen(&self, name: &Storage) -> Sightings {
-        self.roster.0.get(name).cloned().unwrap_or_default()
     }
 
     fn disconnect(&mut self, peer: &Storage) {
@@ -134,22 +118,18 @@ impl Identity {
             Err(error) => return Err(error),
         };
         let state = State {
-            log: lineage.log(&disk),
-            lineage,
-            roster: Roster::default(),
+            tenancy: Tenancy::new(name.clone(), disk, lineage),
             highest: None,
             addresses: files.memory.addresses.clone(),
             seal: files.read_seal()?,
             watched_at: None,
-            displacement: None,
-            reclaim: RECLAIM,
             connections: CancellationToken::new(),
             streams: BTreeMap::new(),
         };
         health.set(Cause::Membership, state.is_fenced().then(|| FENCED.to_owned()));
         Ok(Self {
             responder: Responder { storage: name, instance: random() },
-            disk,
+            clock: Clock::starting_at(Timestamp::default()),
             state: Mutex::new(state),
             files: Arc::new(files.into()),
             stamp: watch::Sender::new(None),
@@ -163,7 +143,7 @@ impl Identity {
     }
 
     pub(super) fn log(&self) -> EpochLogId {
-        self.state().log.clone()
+        self.state().tenancy.log()
     }
 
     pub(super) fn stamps(&self) -> watch::Receiver<Option<Stamp>> {
@@ -172,7 +152,7 @@ impl Identity {
 
     /// Its stamp, if this process holds the node's name.
     pub(super) fn holder(&self) -> Result<Stamp, &'static str> {
-        if self.state().displacement.is_some() {
+        if self.state().tenancy.is_displaced() {
             return Err(DISPLACED);
         }
         if self.is_fenced() {
@@ -215,9 +195,7 @@ impl Identity {
     /// A supervisor that knows the current addresses watches this process.
     pub(super) fn note_watched(&self) {
         self.state().watched_at = Some(Instant::now());
-        if let Some(displacement) = &mut self.state().displacement {
-            displacement.may_fork |= Instant::now() >= displacement.until;
-        }
+        self.state().tenancy.note_watched(self.clock.now());
     }
 
     pub(super) fn is_watched(&self) -> bool {
@@ -232,7 +210,7 @@ impl Identity {
     pub(super) async fn peers(&self) -> BTreeMap<Storage, Option<String>> {
         let files = self.files.lock().await;
         let state = self.state();
-        let names = files.memory.nodes.iter().chain(state.roster.0.keys()).chain(state.addresses.keys());
+        let names = files.memory.nodes.iter().chain(state.tenancy.roster().0.keys()).chain(state.addresses.keys());
         names.map(|name| (name.clone(), state.addresses.get(name).cloned())).collect()
     }
 
@@ -267,21 +245,16 @@ impl Identity {
     /// Takes in what others have seen, and ends the streams of processes that have lost their names.
     pub(super) fn observe(&self, roster: &Roster) {
         let mut state = self.state();
-        for (name, sightings) in &roster.0 {
-            let former = state.seen(name).holder();
-            state.roster.merge(&Roster::of(name.clone(), sightings.clone()));
-            if former.is_some_and(|former| !state.seen(name).is_holder(former)) {
-                state.disconnect(name);
-            }
+        for name in state.tenancy.observe(roster) {
+            state.disconnect(&name);
         }
         self.check_own_name(&mut state);
     }
 
     fn check_own_name(&self, state: &mut State) {
-        let Some(own) = self.stamp.borrow().filter(|_| state.displacement.is_none()) else { return };
-        let Some(rival) = state.lineage.lacks(&state.seen(&self.responder.storage)) else { return };
-        let until = Instant::now() + state.reclaim.pause();
-        state.displacement = Some(Displacement { until, may_fork: rival < own });
+        if !state.tenancy.displace_if_outdated(self.clock.now()) {
+            return;
+        }
         state.close_connections();
         self.health.set(Cause::Displacement, Some(DISPLACED.to_owned()));
         self.hurry.notify_one();
@@ -292,11 +265,24 @@ impl Identity {
         let is_news = |(name, own): &(&Storage, &Sightings)| {
             is_asked(name) && theirs.0.get(*name).is_none_or(|known| known.clone().merge(own))
         };
-        Roster(self.state().roster.0.iter().filter(is_news).map(|(name, own)| (name.clone(), own.clone())).collect())
+        Roster(
+            self.state()
+                .tenancy
+                .roster()
+                .0
+                .iter()
+                .filter(is_news)
+                .map(|(name, own)| (name.clone(), own.clone()))
+                .collect(),
+        )
     }
 
     pub(super) fn introduce(&self, to: &Storage) -> Result<Introduction, &'static str> {
-        Ok(Introduction { name: self.responder.storage.clone(), stamp: self.holder()?, seen: self.state().seen(to) })
+        Ok(Introduction {
+            name: self.responder.storage.clone(),
+            stamp: self.holder()?,
+            seen: self.state().tenancy.seen(to),
+        })
     }
 
     /// Returns what ends a new stream with this peer; `None` unless both sides hold their names. The former release has no introduction.
@@ -307,10 +293,7 @@ impl Identity {
             ));
         }
         let state = &mut *self.state();
-        if state.displacement.is_some()
-            || state.is_fenced()
-            || introduction.is_some_and(|other| !state.seen(peer).is_holder(other.stamp))
-        {
+        if state.is_fenced() || !state.tenancy.may_meet(peer, introduction.map(|other| other.stamp)) {
             return None;
         }
         Some(state.streams.entry(peer.clone()).or_insert_with(|| state.connections.child_token()).child_token())
@@ -334,13 +317,8 @@ impl Identity {
     async fn store_next_stamp(&self, mut files: OwnedMutexGuard<Files>) -> io::Result<()> {
         let (next, memory) = {
             let state = self.state();
-            let mut next = state.lineage.clone();
-            if self.stamp.borrow().is_none() || state.displacement.as_ref().is_some_and(|known| known.may_fork) {
-                next.claim(&state.seen(&self.responder.storage), unix_millis(), random());
-            } else {
-                next.tick();
-            }
-            let nodes = state.roster.0.keys().cloned().collect();
+            let next = state.tenancy.next_lineage(unix_millis(), random());
+            let nodes = state.tenancy.roster().0.keys().cloned().collect();
             (
                 next,
                 ClusterMemory {
@@ -365,17 +343,14 @@ impl Identity {
         let (next, _files) = written?;
 
         let mut state = self.state();
-        let log = next.log(&self.disk);
-        if log != state.log {
+        let stamp = next.stamp();
+        if state.tenancy.note_stored(next) {
             tracing::warn!(
                 "another process has run under this name since the disk was copied, so its replicas count as lost"
             );
-            state.log = log;
-            state.displacement = None;
             self.health.set(Cause::Displacement, None);
         }
-        self.stamp.send_replace(Some(next.stamp()));
-        state.lineage = next;
+        self.stamp.send_replace(Some(stamp));
         self.check_own_name(&mut state);
         Ok(())
     }

@@ -1,7 +1,10 @@
 //! Sidecars on copies of one disk, with real streams to a peer.
 
-use super::control_tests::{Supervisor, hello, open};
-use crate::{Sidecar, Stream};
+use super::{
+    Sidecar,
+    control_tests::{Supervisor, hello, open},
+};
+use crate::peers::link::Stream;
 use quorate::rules::{
     ids::EpochLogId,
     sidecar::{Hello, Roster, Stamp, SupervisorMessage, ToSidecar, Versions},
@@ -80,7 +83,7 @@ impl Process {
     }
 
     async fn connect(&self) -> io::Result<Box<dyn Stream>> {
-        self.sidecar.node.engine.shared.network.connect(&"g2".parse().unwrap()).await
+        self.sidecar.node.engine.parts.peers.network.connect(&"g2".parse().unwrap()).await
     }
 }
 

@@ -4,7 +4,7 @@ use super::{
     health::{Cause, Health},
     identity::{FENCED, Identity},
 };
-use crate::{Epochs, disk, protocol::Claim};
+use crate::{driver::parts::Epochs, payload::disk, protocol::Claim};
 use futures_util::future::BoxFuture;
 use quorate::{
     elsewhere,

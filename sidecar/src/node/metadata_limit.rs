@@ -3,7 +3,7 @@
 //! Libraries reset such a call, or close its connection with all other calls, and either looks like a crash during a write. Few announce
 //! their limits. So unusually large metadata is first sent with a health check, on a connection of its own.
 
-use crate::NotSent;
+use crate::service::NotSent;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};

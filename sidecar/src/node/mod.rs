@@ -39,9 +39,17 @@ mod watchdog;
 pub use upstream::connect;
 
 use crate::{
-    Body, Engine, Methods, Options, Ports, Snapshots, Stream,
-    front::{Front, Primary},
-    service::{self, Channel},
+    engine::{
+        Engine, Ports,
+        front::{Front, Primary},
+    },
+    options::Options,
+    payload::Body,
+    peers::link::Stream,
+    service::{
+        self, Channel,
+        snapshots::{Methods, Snapshots},
+    },
 };
 use bytes::Bytes;
 use control::Supervisors;
@@ -167,7 +175,7 @@ struct Node {
 
 impl Node {
     fn primary(&self, path: &str, route: Route) -> Primary {
-        Primary { shared: Arc::clone(&self.engine.shared), path: path.into(), route }
+        Primary { parts: Arc::clone(&self.engine.parts), path: path.into(), route }
     }
 
     async fn closed(&self) {
@@ -220,7 +228,7 @@ impl Sidecar {
 
     fn open_boxed(
         settings: Settings,
-        plain: service::Service,
+        plain: service::Calls,
         snapshots: Option<Arc<dyn Snapshots>>,
     ) -> io::Result<Self> {
         let Settings { name, directory, token, dial, upload_timeout, options, simulated, front } = settings;
@@ -242,7 +250,7 @@ impl Sidecar {
         let fence = token.iter().fold(fence, require_token);
         let fence = if front.is_some() { fence.long_after(LONG_AFTER) } else { fence };
         let ((supervisors, requests), suspicious) = (mpsc::channel(REQUESTS_MAX), Arc::clone(&health));
-        let service = service::Service::new(plain.clone().map_err(move |error| {
+        let service = service::Calls::new(plain.clone().map_err(move |error| {
             suspicious.check_now();
             error
         }));
@@ -348,13 +356,13 @@ impl Sidecar {
     /// With [`ServiceLife::Managed`](crate::ServiceLife::Managed): returns when the service has closed a connection during a write, and
     /// runs on. Only its end proves that the handler has ended. So stop it, call [`Sidecar::service_has_ended`], and start it again.
     pub async fn until_restart_is_needed(&self) {
-        _ = self.node.engine.shared.handlers.needs_restart.subscribe().wait_for(|is_needed| *is_needed).await;
+        _ = self.node.engine.parts.service.handlers.needs_restart.subscribe().wait_for(|is_needed| *is_needed).await;
     }
 
     /// All processes of the service have ended.
     pub fn service_has_ended(&self) {
-        self.node.engine.shared.handlers.service_ended();
-        self.node.engine.shared.positions.service_ended();
+        self.node.engine.parts.service.handlers.service_ended();
+        self.node.engine.parts.service.positions.service_ended();
     }
 
     /// Sets what supervisors export about the certificates of this process: Unix seconds, by setting.

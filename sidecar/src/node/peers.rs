@@ -4,7 +4,7 @@
 //! later stamps, so its peers witness it even while no supervisor does.
 
 use super::{Node, identity::Introduction, membership::Membership};
-use crate::{Network, Stream};
+use crate::peers::link::{Network, Stream};
 use bytes::Bytes;
 use futures_util::{
     SinkExt as _, StreamExt as _, TryStreamExt as _,

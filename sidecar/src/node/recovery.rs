@@ -2,8 +2,8 @@
 
 use super::{Node, holdings};
 use crate::{
+    log::Store,
     protocol::{Extent, History, Replica, State},
-    store::Store,
 };
 use bytes::Bytes;
 use futures_util::stream;
@@ -53,7 +53,7 @@ async fn serve(node: &Node, request: &[u8], replies: &Replies) -> io::Result<()>
         RecoveryStep::Release(_) => {}
     }
     let mut account = node.membership.account().await;
-    account.has_lost_log = node.engine.shared.store.has_lost_log();
+    account.has_lost_log = node.engine.parts.logs.store.has_lost_log();
     send(replies, &RecoveryReply::Done(account)).await
 }
 
@@ -70,15 +70,15 @@ async fn list(node: &Node, replies: &Replies) -> io::Result<()> {
     let recorded: HashMap<_, _> =
         writes.iter().map(|write| (write.repository, (write.epoch, write.generation))).collect();
 
-    let shared = &node.engine.shared;
+    let parts = &node.engine.parts;
     let mut after: Option<String> = None;
     loop {
-        let paths = shared.blocking(move |store| store.paths_after(after.as_deref(), PAGE)).await?;
+        let paths = parts.logs.blocking(move |store| store.paths_after(after.as_deref(), PAGE)).await?;
         let Some(last) = paths.last() else { break };
         after = Some(last.clone());
 
-        let name = shared.name.clone();
-        let mut page = shared.blocking(move |store| load(store, &name, paths)).await?;
+        let name = parts.name.clone();
+        let mut page = parts.logs.blocking(move |store| load(store, &name, paths)).await?;
         for (_, replica) in &mut page {
             replica.recorded = replica.recorded.max(recorded.get(&replica.claim.repository).copied());
         }

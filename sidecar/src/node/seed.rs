@@ -86,7 +86,7 @@ async fn serve(node: &Node, mut incoming: Streaming<Bytes>, responses: &Response
     // The supervisor sends nothing before it knows that there is no such repository.
     let first = next(&mut incoming).await?;
     let (chunks, queue) = mpsc::channel(1);
-    let snapshots = &node.engine.shared.snapshots;
+    let snapshots = &node.engine.parts.service.snapshots;
     let (imported, received) =
         tokio::join!(snapshots.import(&path, archive(queue)), receive(first, &mut incoming, chunks));
     imported?;
@@ -112,7 +112,7 @@ async fn receive(mut chunk: Bytes, incoming: &mut Streaming<Bytes>, to: mpsc::Se
     }
 }
 
-fn archive(chunks: mpsc::Receiver<Bytes>) -> crate::Data {
+fn archive(chunks: mpsc::Receiver<Bytes>) -> crate::service::snapshots::Data {
     let data = stream::try_unfold(chunks, |mut chunks| async move {
         let chunk = chunks.recv().await.ok_or(io::ErrorKind::UnexpectedEof)?;
         Ok((!chunk.is_empty()).then_some((chunk, chunks)))

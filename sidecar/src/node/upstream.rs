@@ -2,9 +2,8 @@
 
 use super::metadata_limit::MetadataLimit;
 use crate::{
-    Body, NotSent,
-    payload::Metadata,
-    service::{handlers::Line, rewind::Rewindable},
+    payload::{Body, Metadata},
+    service::{NotSent, handlers::Line, rewind::Rewindable},
 };
 use http::{Request, Response};
 use http_body_util::BodyExt as _;

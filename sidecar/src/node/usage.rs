@@ -1,7 +1,7 @@
 //! How full the node is, for placement: the sizes of its repositories, as the service tells them, and its disk.
 
 use super::{Node, holdings::SizedPaths};
-use crate::{Snapshots, disk::space, findings::Kind};
+use crate::{payload::disk::space, reports::findings::Kind, service::snapshots::Snapshots};
 use futures_util::{TryStreamExt as _, future::join};
 use quorate::rules::{ids::RepositoryId, sidecar::Usage};
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
@@ -48,13 +48,13 @@ pub(super) async fn watch(node: Arc<Node>) {
             let began = Instant::now();
             let sum = meter.sized.list(&*meter.snapshots);
             let listed = timeout(MEASUREMENT_MAX, sum).await.map_err(io::Error::from).flatten();
-            let shared = &node.engine.shared;
+            let parts = &node.engine.parts;
             match &listed {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    shared.findings.note("", &shared.name, Kind::Sizes, error.to_string());
+                    parts.findings.note("", &parts.name, Kind::Sizes, error.to_string());
                 }
                 // Other errors are usual while the service starts.
-                _ => shared.findings.clear("", &shared.name, Kind::Sizes),
+                _ => parts.findings.clear("", &parts.name, Kind::Sizes),
             }
             let bytes = listed.ok();
             meter.last.send_modify(|usage| usage.bytes = bytes);

@@ -12,8 +12,8 @@ const STEPS: u32 = 20;
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 pub(super) async fn watch_disk(node: Arc<Node>) {
-    let shared = &node.engine.shared;
-    let limit = shared.options.disk_timeout.max(TIMEOUT_MIN);
+    let parts = &node.engine.parts;
+    let limit = parts.options.disk_timeout.max(TIMEOUT_MIN);
     let report = || {
         let why = format!("its disk hangs: a write to --data has not ended within {limit:?}");
         node.health.set(Cause::Disk, Some(why));
@@ -24,7 +24,7 @@ pub(super) async fn watch_disk(node: Arc<Node>) {
         // Each stamp is one sector and an fsync, also on an idle node.
         _ = reporting_delay(limit, stamps.changed(), report).await;
         // An empty job waits for the log's commits before it.
-        _ = reporting_delay(limit, shared.batches.run(|_| Ok(())), report).await;
+        _ = reporting_delay(limit, parts.logs.batches.run(|_| Ok(())), report).await;
         node.health.set(Cause::Disk, None);
     }
 }
@@ -92,7 +92,7 @@ mod tests {
         until_hangs(false).await.unwrap();
 
         let (release, released) = std::sync::mpsc::channel::<()>();
-        let commit = node.engine.shared.batches.run(move |_| Ok(released.recv()));
+        let commit = node.engine.parts.logs.batches.run(move |_| Ok(released.recv()));
         _ = tokio::join!(commit, async {
             until_hangs(true).await.unwrap();
             drop(release);

@@ -1,16 +1,19 @@
 //! A complete request or response. A large body is a file, so that memory does not grow with the size of a write.
 
+pub(crate) mod checksum;
+pub(crate) mod damage;
+pub(crate) mod disk;
+pub(crate) mod encoding;
 mod metadata;
+mod purpose;
 
 pub(crate) use metadata::Metadata;
+pub(crate) use purpose::{Comparison, RESTORE, VERIFY, purpose};
 
-use crate::store::{classify, damaged};
-use crate::{
-    callers::Fingerprint,
-    disk::{Disk, Need},
-    service::digests::Comparison,
-};
+use crate::protocol::Entry;
 use bytes::Bytes;
+use damage::{classify, damaged};
+use disk::{Disk, Need};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::HeaderMap;
 use http_body::Frame;
@@ -76,6 +79,23 @@ pub(crate) struct Content {
     /// Counts the metadata of a client's write until it is logged or dropped, which can be long after its call has ended.
     #[serde(skip)]
     pub(crate) reservation: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+/// Stored with a response in the request table.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fingerprint {
+    pub(crate) caller: u64,
+    /// The digest of the request's messages.
+    pub(crate) request: u64,
+}
+
+/// The request and the response of an entry.
+pub(crate) fn payloads(entry: &Entry<Payload>) -> impl Iterator<Item = &Payload> {
+    entry.write.iter().flat_map(|write| [&write.request, &write.response])
+}
+
+pub(crate) fn payloads_mut(entry: &mut Entry<Payload>) -> impl Iterator<Item = &mut Payload> {
+    entry.write.iter_mut().flat_map(|write| [&mut write.request, &mut write.response])
 }
 
 impl From<Content> for Payload {
@@ -237,9 +257,10 @@ pub(crate) enum Incomplete {
     Disk(io::Error),
 }
 
+#[derive(Clone)]
 pub(crate) struct Spool {
     directory: PathBuf,
-    disk: Arc<Disk>,
+    pub(crate) disk: Arc<Disk>,
 }
 
 impl Spool {

@@ -14,6 +14,9 @@
 //! | `pace` | slows the primary down for a replica that would never catch up |
 //! | `confirmation` | holds responses until their position is confirmed, and keeps the members |
 //! | `requests` | whether a write that is not in the request table may be executed |
+//! | `quarantine` | which writes have crashed the service too often |
+//! | `blame` | when a catch-up has failed, and whose fault that is |
+//! | `tenancy` | whether this process holds its node's name |
 //! | `waiting` | what calls wait for, for reports |
 //! | `position`, `messages`, `io`, `events` | the vocabulary: of the log, between nodes, and with the driver |
 //!
@@ -22,6 +25,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod backup;
+pub(crate) mod blame;
 mod confirmation;
 mod doubt;
 mod events;
@@ -32,10 +36,12 @@ mod pace;
 mod peer;
 mod position;
 mod primary;
+pub(crate) mod quarantine;
 mod replica;
 mod requests;
 mod source;
 mod takeover;
+pub(crate) mod tenancy;
 mod waiting;
 
 pub use confirmation::Members;

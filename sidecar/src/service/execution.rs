@@ -3,21 +3,18 @@
 //! The futures of rare cases are boxed, because each write allocates and copies the whole future of its job.
 
 use super::{
-    NotSent, ROLE_KEY, VERIFY,
-    digests::{self, Comparison},
+    NotSent, ROLE_KEY, Service,
+    callers::{self, SNAPSHOT_COST},
+    digests,
     handlers::{self, Line, Probe},
-    positions,
-    quarantine::{self, WriteKey},
-    ready, to_its_end,
+    positions, quarantine, ready, to_its_end,
 };
 use crate::{
-    callers::{self, SNAPSHOT_COST},
-    engine::Shared,
-    findings::Kind,
     options::ServiceLife,
-    payload::{Body, Incomplete, Payload},
+    payload::{Body, Comparison, Incomplete, Payload, RESTORE, VERIFY},
+    peers::Peers,
     protocol::{Event, Evidence, Executed, Execution, Input, Position},
-    snapshot::backup,
+    reports::findings::Kind,
 };
 use http::{HeaderValue, Request};
 use quorate::{
@@ -54,7 +51,7 @@ struct Expired;
 
 /// One [`Effect::Execute`](crate::protocol::Effect::Execute).
 pub(crate) struct Job {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) service: Arc<Service>,
     pub(crate) path: Arc<str>,
     pub(crate) request: Payload,
     pub(crate) execution: Execution,
@@ -64,18 +61,19 @@ pub(crate) struct Job {
     pub(crate) has_former_peer: bool,
     /// On a primary: the nodes that hear of it if the write crashes the service.
     pub(crate) hosts: BTreeSet<Storage>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 impl Job {
     pub(crate) async fn run(self) -> Event<Payload> {
-        let (shared, path) = (&self.shared, &*self.path);
+        let (service, path) = (&self.service, &*self.path);
         let executed = match self.request.method.as_str() {
             VERIFY => {
-                Box::pin(digests::compare(shared, path, Comparison::of(&self.request), self.execution.expected)).await
+                Box::pin(digests::compare(service, path, Comparison::of(&self.request), self.execution.expected)).await
             }
-            backup::RESTORE => {
-                let executed = Box::pin(backup::execute(shared, path, &self.request)).await;
-                positions::check_restored(shared, path, self.execution.position).await;
+            RESTORE => {
+                let executed = Box::pin(super::restore::execute(service, path, &self.request)).await;
+                positions::check_restored(service, path, self.execution.position).await;
                 executed
             }
             _ => return self.write().await,
@@ -88,14 +86,14 @@ impl Job {
     }
 
     fn may_outlive_call(&self, line: &Line) -> bool {
-        line.is_remote() || self.shared.options.service_life != ServiceLife::InProcess
+        line.is_remote() || self.service.options.service_life != ServiceLife::InProcess
     }
 
     async fn write(&self) -> Event<Payload> {
-        let (shared, path, method) = (&self.shared, &*self.path, &self.request.method);
+        let (service, path, method) = (&self.service, &*self.path, &self.request.method);
         let line = Line::default();
-        let key = WriteKey::of(path, &self.request);
-        let turn = if self.is_replay() { None } else { shared.quarantine.take_turn(key, shared.now()).await };
+        let key = quarantine::key(path, &self.request);
+        let turn = if self.is_replay() { None } else { service.quarantine.take_turn(key, service.clock.now()).await };
         let called = self.call(&line).await;
         // After a crash the next suspect must not run into the dying service.
         let _turn = turn.filter(|_| called.is_err());
@@ -115,16 +113,16 @@ impl Job {
         };
 
         let Some(code) = response.code() else { return self.crashed(&line, "the response has no `grpc-status`") };
-        quarantine::survived(shared, key, &self.hosts);
+        service.quarantine.survived(key, service.clock.now(), &self.peers, &self.hosts);
         if code == Code::Ok {
             if self.is_replay() {
-                shared.findings.clear(path, &shared.name, Kind::Failing);
+                service.findings.clear(path, &service.name, Kind::Failing);
             }
-            positions::check_stored(shared, path, method, self.execution.position).await;
-            let digest = if shared.options.volatile_methods.contains(method) { 0 } else { digest };
+            positions::check_stored(service, path, method, self.execution.position).await;
+            let digest = if service.options.volatile_methods.contains(method) { 0 } else { digest };
             return Input::Executed(Executed::Applied { response, digest }).into();
         }
-        let is_built_in = shared.snapshots.built_in().is_some();
+        let is_built_in = service.snapshots.built_in().is_some();
         if AMBIGUOUS.contains(&code) && !is_built_in {
             return Box::pin(self.ambiguous(&line, code, response)).await;
         }
@@ -138,8 +136,8 @@ impl Job {
 
     /// Returns the response with its digest.
     async fn call(&self, line: &Line) -> Result<(Payload, u64), Incomplete> {
-        let (shared, write) = (&self.shared, &self.request);
-        let (Ok(uri), Some(mut service)) = (write.method.parse(), ready(shared).await) else {
+        let (service, write) = (&self.service, &self.request);
+        let (Ok(uri), Some(mut calls)) = (write.method.parse(), ready(service).await) else {
             return Err(Incomplete::Broken(NotSent("the service is not ready".into()).into()));
         };
         let mut request: Request<Body> = Request::new(write.body());
@@ -152,27 +150,27 @@ impl Job {
         let headers = request.headers_mut();
         let role = if self.is_replay() { "replica" } else { "primary" };
         let span = Span::client(&write.method, headers);
-        span.set("quorate.node", shared.name.as_str());
+        span.set("quorate.node", service.name.as_str());
         span.set("quorate.role", role);
         headers.insert(ROLE_KEY, HeaderValue::from_static(role));
         positions::attach(headers, self.execution.position);
-        set_grpc_timeout(headers, shared.options.write_timeout);
-        if let Some(credential) = shared.options.authorization().filter(|_| self.is_replay()) {
+        set_grpc_timeout(headers, service.options.write_timeout);
+        if let Some(credential) = service.options.authorization().filter(|_| self.is_replay()) {
             headers.insert(http::header::AUTHORIZATION, credential);
         }
 
         let responded = async {
-            let mut response = service.call(request).await.map_err(Incomplete::Broken)?;
+            let mut response = calls.call(request).await.map_err(Incomplete::Broken)?;
             if response.status().is_client_error() && !response.headers().contains_key("grpc-status") {
                 let why = format!("the service has responded with {}", response.status());
                 response = Status::invalid_argument(why).into_http();
             }
             let (head, body) = response.into_parts();
-            shared.store.spool.receive_response(&head.headers, body, shared.options.write_bytes_max).await
+            service.spool.receive_response(&head.headers, body, service.options.write_bytes_max).await
         };
         let responded = pin!(responded);
         let responded = pin!(self.unless_expired(line, responded));
-        let received = to_its_end(shared, &write.method, shared.options.write_timeout, responded).await;
+        let received = to_its_end(service, &write.method, service.options.write_timeout, responded).await;
         span.end(received.as_ref().ok().and_then(|(response, _)| response.code()).unwrap_or(Code::Unavailable));
         received
     }
@@ -189,9 +187,9 @@ impl Job {
             Ok((response, _)) => response.code().is_none_or(|code| AMBIGUOUS.contains(&code)),
             Err(why) => matches!(why, Incomplete::Broken(error) if !error.is::<NotSent>()),
         };
-        let is_late = began.elapsed() + TIMER_SLACK >= self.shared.options.write_timeout;
+        let is_late = began.elapsed() + TIMER_SLACK >= self.service.options.write_timeout;
         if is_ambiguous && is_late && self.may_outlive_call(line) {
-            Box::pin(handlers::outwait_expired(&self.shared)).await;
+            Box::pin(handlers::outwait_expired(&self.service)).await;
             return Err(Incomplete::Broken(Expired.into()));
         }
         ended
@@ -221,35 +219,35 @@ impl Job {
 
     /// The probe's round trip lets the end of the connection arrive, which follows the status.
     async fn is_cut_off(&self, line: &Line) -> bool {
-        line.has_closed() || handlers::probe(&self.shared).await == Probe::Gone || line.has_closed()
+        line.has_closed() || handlers::probe(&self.service).await == Probe::Gone || line.has_closed()
     }
 
     async fn wait_for_cancelled_handler(&self, line: &Line) {
-        self.shared.handlers.may_run(&self.path, line.has_closed());
-        sleep(CANCELLED_HANDLER_WAIT.min(self.shared.options.handler_timeout)).await;
+        self.service.handlers.may_run(&self.path, line.has_closed());
+        sleep(CANCELLED_HANDLER_WAIT.min(self.service.options.handler_timeout)).await;
         self.charge(CANCELLED_HANDLER_WAIT / 2);
     }
 
     async fn resolve(&self, response: Payload) -> Event<Payload> {
-        let (shared, path) = (&self.shared, &*self.path);
+        let (service, path) = (&self.service, &*self.path);
         if self.has_former_peer && !self.is_replay() {
             if self.is_applied().await == Some(true) {
                 return Input::Executed(Executed::Crashed).into();
             }
             // The verifications that follow repair a difference.
-            shared.handlers.may_run(path, false);
+            service.handlers.may_run(path, false);
             return Input::Executed(Executed::Failed(response)).into();
         }
 
         let began = Instant::now();
         let mut is_applied = self.is_applied().await;
-        if is_applied == Some(false) && handlers::until_ended_unless_verified(shared, path).await {
+        if is_applied == Some(false) && handlers::until_ended_unless_verified(service, path).await {
             is_applied = self.is_applied().await;
         }
         let evidence = match is_applied {
             Some(is_applied) => Evidence::Position { is_applied },
             None if self.is_replay() => Evidence::None,
-            None => digests::settlement(shared, path, &self.request).await,
+            None => digests::settlement(service, path, &self.request).await,
         };
         if !matches!(evidence, Evidence::Position { is_applied: true }) {
             self.report_failure(&response);
@@ -260,12 +258,12 @@ impl Job {
 
     /// By the service's position.
     async fn is_applied(&self) -> Option<bool> {
-        positions::applied(&self.shared, &self.path, self.last_write).await?.includes(self.execution.position)
+        positions::applied(&self.service, &self.path, self.last_write).await?.includes(self.execution.position)
     }
 
     fn charge(&self, cost: Duration) {
         if let Some(fingerprint) = self.request.fingerprint.filter(|_| !self.is_replay()) {
-            callers::charge(&self.shared, &self.path, &self.request.method, fingerprint.caller, cost);
+            callers::charge(&self.service, &self.path, &self.request.method, fingerprint.caller, cost);
         }
     }
 
@@ -273,7 +271,7 @@ impl Job {
     fn report_failure(&self, response: &Payload) {
         if let Some(status) = self.is_replay().then(|| Status::from_header_map(&response.end().headers())).flatten() {
             let why = format!("{} fails with {:?}: {}", self.request.method, status.code(), status.message());
-            self.shared.findings.set(&self.path, &self.shared.name, Condition::Failing(why));
+            self.service.findings.set(&self.path, &self.service.name, Condition::Failing(why));
         }
     }
 
@@ -281,7 +279,8 @@ impl Job {
     async fn crashed_as_suspect(&self, line: &Line, why: &str) -> Event<Payload> {
         let event = self.crashed(line, why);
         if !self.is_replay() {
-            quarantine::crashed(&self.shared, WriteKey::of(&self.path, &self.request), &self.hosts).await;
+            let key = quarantine::key(&self.path, &self.request);
+            self.service.quarantine.crashed(key, self.service.clock.now(), &self.peers, &self.hosts).await;
         }
         event
     }
@@ -290,7 +289,7 @@ impl Job {
         let (path, method) = (&*self.path, &self.request.method);
         tracing::error!(path, method, why, "the outcome of a write is unknown, so this replica is in doubt");
         if self.may_outlive_call(line) {
-            self.shared.handlers.may_run(path, line.has_closed());
+            self.service.handlers.may_run(path, line.has_closed());
         }
         self.charge(SNAPSHOT_COST);
         Input::Executed(Executed::Crashed).into()

@@ -4,9 +4,8 @@
 //! Only the end of the service's process proves that a handler has ended. Without that proof the repair waits for
 //! [`Options::handler_timeout`], and verifications follow.
 
-use super::{NotSent, digests, ready};
+use super::{NotSent, Service, digests, ready};
 use crate::{
-    engine::Shared,
     options::{Options, ServiceLife},
     payload::Payload,
 };
@@ -67,28 +66,28 @@ pub(super) enum Probe {
 }
 
 /// Any response shows that the service runs, and so does silence.
-pub(super) async fn probe(shared: &Shared) -> Probe {
+pub(super) async fn probe(service: &Service) -> Probe {
     let check = Request::post("/grpc.health.v1.Health/Check")
         .version(http::Version::HTTP_2)
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(Payload::of(Bytes::from_static(&[0; 5])).body());
-    let (Ok(check), Some(mut service)) = (check, ready(shared).await) else { return Probe::Gone };
-    match timeout(PROBE_TIMEOUT, service.call(check)).await {
+    let (Ok(check), Some(mut calls)) = (check, ready(service).await) else { return Probe::Gone };
+    match timeout(PROBE_TIMEOUT, calls.call(check)).await {
         Ok(Err(error)) if error.is::<NotSent>() => Probe::Gone,
         _ => Probe::Running,
     }
 }
 
 /// Waits for a handler that was still running at its deadline: until the service stops, or for the time of another write.
-pub(super) async fn outwait_expired(shared: &Shared) {
+pub(super) async fn outwait_expired(service: &Service) {
     let stopped = async {
         let mut pause = PROBE_PAUSE;
         let mut last_seen = Instant::now();
         // A managed service is being killed, and this process ends soon after it.
-        let gone_after = if shared.options.service_life == ServiceLife::Managed { Duration::ZERO } else { GONE_AFTER };
+        let gone_after = if service.options.service_life == ServiceLife::Managed { Duration::ZERO } else { GONE_AFTER };
         loop {
-            match probe(shared).await {
+            match probe(service).await {
                 Probe::Running => last_seen = Instant::now(),
                 Probe::Gone if last_seen.elapsed() >= gone_after => return,
                 Probe::Gone => {}
@@ -96,7 +95,7 @@ pub(super) async fn outwait_expired(shared: &Shared) {
             sleep(pause.pause()).await;
         }
     };
-    _ = timeout(shared.options.write_timeout, stopped).await;
+    _ = timeout(service.options.write_timeout, stopped).await;
 }
 
 /// The last call of a repository whose handler may still run.
@@ -114,12 +113,18 @@ struct Orphan {
 pub(crate) struct Handlers {
     /// By path, until the last verification.
     orphans: Mutex<BTreeMap<String, Orphan>>,
+    pub(crate) is_surveyed: watch::Sender<bool>,
     pub(crate) needs_restart: watch::Sender<bool>,
 }
 
 impl Handlers {
     fn orphans(&self) -> MutexGuard<'_, BTreeMap<String, Orphan>> {
         self.orphans.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns when the handlers that the last process may have left running are known.
+    pub(crate) async fn until_surveyed(&self) {
+        _ = self.is_surveyed.subscribe().wait_for(|is_surveyed| *is_surveyed).await;
     }
 
     /// A call of this repository has just ended, and its handler perhaps not.
@@ -159,37 +164,37 @@ impl Handlers {
 }
 
 /// [`until_ended`] for a service without digests, whose late commit no verification would find. Returns whether it had to wait.
-pub(crate) async fn until_ended_unless_verified(shared: &Arc<Shared>, path: &str) -> bool {
-    let is_awaited = shared.handlers.orphans().get(path).is_some_and(|orphan| orphan.is_awaited);
-    let must_wait = is_awaited && !digests::are_offered(shared, path).await;
+pub(crate) async fn until_ended_unless_verified(service: &Service, path: &str) -> bool {
+    let is_awaited = service.handlers.orphans().get(path).is_some_and(|orphan| orphan.is_awaited);
+    let must_wait = is_awaited && !digests::are_offered(service, path).await;
     if must_wait {
-        until_ended(shared, path).await;
+        until_ended(service, path).await;
     }
     must_wait
 }
 
 /// Returns when no earlier call of this repository is expected to change its data any more.
-pub(crate) async fn until_ended(shared: &Shared, path: &str) {
+pub(crate) async fn until_ended(service: &Service, path: &str) {
     let mut pause = PROBE_PAUSE;
     let mut gone_since = None;
     let mut has_stopped = false;
     loop {
-        let Some(orphan) = shared.handlers.orphans().get(path).copied().filter(|orphan| orphan.is_awaited) else {
+        let Some(orphan) = service.handlers.orphans().get(path).copied().filter(|orphan| orphan.is_awaited) else {
             return;
         };
-        let is_restarted = orphan.has_lost_connection && shared.options.service_life == ServiceLife::Managed;
-        match probe(shared).await {
+        let is_restarted = orphan.has_lost_connection && service.options.service_life == ServiceLife::Managed;
+        match probe(service).await {
             // A service that shuts down closes its port first, and may finish its handlers afterwards.
             Probe::Gone => has_stopped |= gone_since.get_or_insert_with(Instant::now).elapsed() >= GONE_AFTER,
             Probe::Running if is_restarted => {
                 // The restart may have happened during the probe.
-                if shared.handlers.orphans().contains_key(path) {
-                    shared.handlers.needs_restart.send_replace(true);
+                if service.handlers.orphans().contains_key(path) {
+                    service.handlers.needs_restart.send_replace(true);
                 }
             }
-            Probe::Running if has_stopped || orphan.since.elapsed() >= shared.options.handler_timeout => {
+            Probe::Running if has_stopped || orphan.since.elapsed() >= service.options.handler_timeout => {
                 // The verifications stay due: a new process can overlap with the old one.
-                if let Some(orphan) = shared.handlers.orphans().get_mut(path) {
+                if let Some(orphan) = service.handlers.orphans().get_mut(path) {
                     orphan.is_awaited = false;
                 }
                 return;

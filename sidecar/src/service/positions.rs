@@ -1,13 +1,12 @@
 //! The applied position, which a service may store with each write. It counts only while the service is seen to store it.
 
 use super::{
-    retry_until_connected,
+    Service, retry_until_connected,
     sampling::{FIRST_CALLS, METHODS_MAX},
 };
 use crate::{
-    engine::Shared,
-    findings::Kind,
     protocol::{Applied, Position},
+    reports::findings::Kind,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use quorate::rules::epoch::Epoch;
@@ -68,41 +67,42 @@ pub(super) fn attach(headers: &mut HeaderMap, position: Position) {
     }
 }
 
-async fn stored(shared: &Shared, path: &str) -> io::Result<Option<Position>> {
-    if shared.positions.is_distrusted.load(Ordering::Relaxed) {
+async fn stored(service: &Service, path: &str) -> io::Result<Option<Position>> {
+    if service.positions.is_distrusted.load(Ordering::Relaxed) {
         return Err(io::ErrorKind::Unsupported.into());
     }
-    Ok(decode(timeout(RESPONSE_WITHIN, shared.snapshots.position(path)).await??.trim()))
+    Ok(decode(timeout(RESPONSE_WITHIN, service.snapshots.position(path)).await??.trim()))
 }
 
 /// A built-in service stores the position of every write, so without one it is before the `logged` write.
-fn account(shared: &Shared, stored: Option<Position>, logged: Option<Position>) -> Applied {
-    let before = shared.snapshots.built_in().and(logged).map(|logged| Position { index: 0, ..logged });
+fn account(service: &Service, stored: Option<Position>, logged: Option<Position>) -> Applied {
+    let before = service.snapshots.built_in().and(logged).map(|logged| Position { index: 0, ..logged });
     Applied { stored: stored.or(before), logged }
 }
 
 /// `None`: the service does not tell.
-pub(super) async fn applied(shared: &Shared, path: &str, logged: Option<Position>) -> Option<Applied> {
-    Some(account(shared, stored(shared, path).await.ok()?, logged))
+pub(super) async fn applied(service: &Service, path: &str, logged: Option<Position>) -> Option<Applied> {
+    Some(account(service, stored(service, path).await.ok()?, logged))
 }
 
 /// The same from a service that may still be starting.
-pub(crate) async fn applied_once_reachable(shared: &Shared, path: &str, logged: Option<Position>) -> Option<Applied> {
-    let stored = retry_until_connected(shared, || stored(shared, path)).await;
+pub(crate) async fn applied_once_reachable(service: &Service, path: &str, logged: Option<Position>) -> Option<Applied> {
+    let stored = retry_until_connected(service, || stored(service, path)).await;
     if let Some(error) = stored.as_ref().err().filter(|error| error.kind() != io::ErrorKind::Unsupported) {
         tracing::warn!(%error, path, "the service does not tell its position");
     }
-    Some(account(shared, stored.ok()?, logged))
+    Some(account(service, stored.ok()?, logged))
 }
 
 /// After the first successful writes of each method: a handler that forgets the position would have its write applied twice.
-pub(super) async fn check_stored(shared: &Shared, path: &str, method: &str, position: Position) {
-    if shared.positions.count_call(method) && stored(shared, path).await.is_ok_and(|stored| stored != Some(position)) {
-        shared.positions.is_distrusted.store(true, Ordering::Relaxed);
+pub(super) async fn check_stored(service: &Service, path: &str, method: &str, position: Position) {
+    if service.positions.count_call(method) && stored(service, path).await.is_ok_and(|stored| stored != Some(position))
+    {
+        service.positions.is_distrusted.store(true, Ordering::Relaxed);
         tracing::error!(path, method, "the service has not stored the position of a write");
-        report_distrust(shared, method);
-        let file = shared.positions.distrust_file.clone();
-        if let Err(error) = shared.blocking(move |_| create_durably(&file)).await {
+        report_distrust(service, method);
+        let file = service.positions.distrust_file.clone();
+        if let Err(error) = quorate::elsewhere(move || create_durably(&file)).await.map_err(io::Error::from).flatten() {
             tracing::error!(%error, "the sidecar will trust positions again after its restart");
         }
     }
@@ -113,22 +113,22 @@ fn create_durably(file: &Path) -> io::Result<()> {
     File::open(file.with_file_name("."))?.sync_all()
 }
 
-pub(crate) fn report_distrust(shared: &Shared, method: &str) {
-    if shared.positions.is_distrusted.load(Ordering::Relaxed) {
-        let file = shared.positions.distrust_file.display();
+pub(crate) fn report_distrust(service: &Service, method: &str) {
+    if service.positions.is_distrusted.load(Ordering::Relaxed) {
+        let file = service.positions.distrust_file.display();
         let why = format!("{method} does not store `{KEY}`, so positions are ignored until a start without {file}");
-        shared.findings.note("", &shared.name, Kind::Position, why);
+        service.findings.note("", &service.name, Kind::Position, why);
     }
 }
 
 /// Whether the service is behind the `logged` write. It is asked once after each of its starts, before a write replaces the evidence.
-pub(crate) async fn has_lost_writes(shared: &Shared, path: &str, logged: Option<Position>) -> bool {
-    let (positions, key) = (&shared.positions, xxh3_64(path.as_bytes()));
+pub(crate) async fn has_lost_writes(service: &Service, path: &str, logged: Option<Position>) -> bool {
+    let (positions, key) = (&service.positions, xxh3_64(path.as_bytes()));
     if positions.audits().lacks_positions || logged.is_none() || !positions.audits().paths.insert(key) {
         return false;
     }
-    match timeout(AUDIT_WITHIN, stored(shared, path)).await.map_err(io::Error::from).flatten() {
-        Ok(stored) => return account(shared, stored, logged).shows_loss(),
+    match timeout(AUDIT_WITHIN, stored(service, path)).await.map_err(io::Error::from).flatten() {
+        Ok(stored) => return account(service, stored, logged).shows_loss(),
         Err(error) if error.kind() == io::ErrorKind::Unsupported => positions.audits().lacks_positions = true,
         Err(error) if error.kind() == io::ErrorKind::NotConnected => positions.service_ended(),
         Err(error) => tracing::warn!(%error, path, "the service does not tell its position"),
@@ -137,11 +137,11 @@ pub(crate) async fn has_lost_writes(shared: &Shared, path: &str, logged: Option<
 }
 
 /// A backup of another cluster can bring a position that is after all of this one's.
-pub(super) async fn check_restored(shared: &Shared, path: &str, position: Position) {
-    if stored(shared, path).await.is_ok_and(|stored| stored > Some(position)) {
+pub(super) async fn check_restored(service: &Service, path: &str, position: Position) {
+    if stored(service, path).await.is_ok_and(|stored| stored > Some(position)) {
         let why =
             format!("the import has kept the backup's `{KEY}`, so the service will refuse writes: it must clear it");
-        shared.findings.note(path, &shared.name, Kind::Position, why);
+        service.findings.note(path, &service.name, Kind::Position, why);
     }
 }
 

@@ -1,9 +1,10 @@
 //! Counts the snapshots that this node has failed to get, and backs off. It outlives the tasks of repositories.
 
+use crate::{protocol::blame::Failure, reports::attempt::Attempt};
 use quorate::rules::{backoff::Backoff, epoch::Epoch};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::time::Instant;
@@ -17,16 +18,6 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const ATTEMPTS: u32 = 3;
 /// How long a failure is kept after its backoff.
 const KEPT_FOR: Duration = Duration::from_secs(3_600);
-
-/// Why a snapshot or a catch-up has failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Failure {
-    /// Another primary may succeed.
-    #[error("{0}")]
-    Source(String),
-    #[error("{0}")]
-    Target(String),
-}
 
 /// The failures in a row of one repository, under one primary.
 #[derive(Clone)]
@@ -75,7 +66,7 @@ impl Attempts {
         let (before, mut backoff) =
             self.get(path, epoch).map_or((0, RETRY), |failed| (failed.attempts, failed.backoff));
         let retry_at = now + backoff.pause();
-        let paused = attempt.progress().paused;
+        let paused = attempt.paused();
         let rest_until = if paused < PAUSE_MIN { now } else { now + paused * REST_FACTOR };
 
         let mut all = self.all();
@@ -100,53 +91,5 @@ impl Attempts {
 
     pub(crate) fn clear(&self, path: &str) {
         self.all().remove(path);
-    }
-}
-
-struct Progress {
-    /// What the transfer waits for, in words for operators.
-    awaited: &'static str,
-    /// When that wait has begun.
-    at: Instant,
-    /// How long the primary's writes have paused for this snapshot, at most.
-    paused: Duration,
-}
-
-/// One attempt to get a snapshot, which its transfer shares with the repository's task.
-#[derive(Clone)]
-pub(crate) struct Attempt {
-    pub(crate) epoch: Epoch,
-    progress: Arc<Mutex<Progress>>,
-}
-
-impl Attempt {
-    pub(crate) fn new(epoch: Epoch) -> Self {
-        let progress =
-            Progress { awaited: "its turn among the node's imports", at: Instant::now(), paused: Duration::ZERO };
-        Self { epoch, progress: Arc::new(Mutex::new(progress)) }
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn set_paused(&self, paused: Duration) {
-        self.progress().paused = paused;
-    }
-
-    /// The transfer has made progress, and now waits for this.
-    pub(super) fn advance(&self, awaited: &'static str) {
-        let mut progress = self.progress();
-        progress.awaited = awaited;
-        progress.at = Instant::now();
-    }
-
-    pub(crate) fn awaited(&self) -> &'static str {
-        self.progress().awaited
-    }
-
-    /// The time without progress.
-    pub(crate) fn quiet_for(&self) -> Duration {
-        self.progress().at.elapsed()
     }
 }

@@ -1,61 +1,74 @@
-//! Whole repositories: how a service offers them, by gRPC methods or by commands, and how they travel.
+//! Moves whole repositories between nodes.
+//!
+//! | file | job |
+//! |---|---|
+//! | `transfer` | sends and receives a snapshot |
+//! | `attempts` | counts failures, and backs off |
+//! | `outvoted` | keeps exports of the data that is replaced |
 
 pub(crate) mod attempts;
-pub(crate) mod backup;
-mod commands;
-mod methods;
 pub(crate) mod outvoted;
 mod transfer;
 
-/// The code for `proto/quorate/snapshot/v1/snapshot.proto`.
-#[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::unwrap_used, reason = "generated")]
-pub mod proto {
-    include!("generated.rs");
+pub(crate) use transfer::{Fetched, Replaced, fetch, import, next_chunk, serve};
+
+use crate::{
+    log::{Logs, Responses},
+    options::Options,
+    peers::{Peers, throttle::Throttle},
+    protocol::SnapshotHeader,
+    reports::findings::Findings,
+    service::Service,
+};
+use attempts::Attempts;
+use quorate::rules::ids::Storage;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use tokio::sync::{Semaphore, oneshot};
+
+/// Maximum number of snapshots that a node sends at a time, and that it receives.
+const TRANSFERS_MAX: usize = 32;
+
+/// The snapshots that this node sends and receives.
+pub(crate) struct Transfers {
+    pub(crate) exports: Semaphore,
+    imports: Arc<Semaphore>,
+    pub(crate) attempts: Attempts,
+    pub(crate) snapshot_rate: Throttle,
+    /// The directory for the exports of replaced data.
+    outvoted: PathBuf,
+    service: Arc<Service>,
+    logs: Arc<Logs>,
+    peers: Arc<Peers>,
+    name: Storage,
+    options: Arc<Options>,
+    findings: Arc<Findings>,
 }
 
-pub use commands::{CommandLines, Commands};
-pub use methods::Methods;
-pub(crate) use transfer::{Fetched, Replaced, TRANSFERS_MAX, fetch, import, serve};
+impl Transfers {
+    pub(crate) fn new(directory: &Path, service: Arc<Service>, logs: Arc<Logs>, peers: Arc<Peers>) -> Self {
+        Self {
+            exports: Semaphore::new(TRANSFERS_MAX),
+            imports: Arc::new(Semaphore::new(TRANSFERS_MAX)),
+            attempts: Attempts::default(),
+            snapshot_rate: Throttle::new(service.options.snapshot_bytes_per_second),
+            outvoted: directory.join("outvoted"),
+            name: service.name.clone(),
+            options: Arc::clone(&service.options),
+            findings: Arc::clone(&service.findings),
+            service,
+            logs,
+            peers,
+        }
+    }
+}
 
-use bytes::Bytes;
-use futures_util::{future::BoxFuture, stream::BoxStream};
-use std::io;
-
-/// The data of one repository, in a format of the service's choice. It is complete only if it ends without an error.
-pub type Data = BoxStream<'static, io::Result<Bytes>>;
-
-/// How a service exports and imports one repository.
-pub trait Snapshots: Send + Sync + 'static {
-    /// Fails if no snapshot could work, as for a service without the methods.
-    fn check(&self) -> BoxFuture<'static, io::Result<()>> {
-        Box::pin(async { Ok(()) })
-    }
-    /// Whether paths reach commands. Routers then create no repository at a path such as `../x`.
-    #[doc(hidden)]
-    fn runs_commands(&self) -> bool {
-        false
-    }
-    /// For the service of `quorate-files`.
-    #[doc(hidden)]
-    fn built_in(&self) -> Option<&dyn crate::built_in::BuiltIn> {
-        None
-    }
-    /// The state must be fixed when the first chunk is returned: writes go on from then.
-    fn export(&self, path: &str) -> Data;
-    /// Replaces the repository's data in one step, and only if `data` is complete. Must not return while the service may still do that,
-    /// unless with [`io::ErrorKind::ConnectionAborted`].
-    fn import(&self, path: &str, data: Data) -> BoxFuture<'static, io::Result<()>>;
-    /// Deletes the repository, if it exists. Must not return while the service may still do that.
-    fn remove(&self, path: &str) -> BoxFuture<'static, io::Result<()>>;
-    /// Equal on two replicas exactly if their data is. Fails with [`io::ErrorKind::Unsupported`] if the service has none, and
-    /// with [`io::ErrorKind::NotConnected`] if it cannot be reached.
-    fn digest(&self, path: &str) -> BoxFuture<'static, io::Result<Bytes>>;
-    /// The `quorate-position` that the last write has stored, or nothing. Fails as [`Snapshots::digest`] does. Default: unsupported.
-    fn position(&self, _path: &str) -> BoxFuture<'static, io::Result<String>> {
-        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
-    }
-    /// The path of each repository, with its size in bytes. Default: fails with [`io::ErrorKind::Unsupported`].
-    fn sizes(&self) -> BoxStream<'static, io::Result<(String, u64)>> {
-        Box::pin(futures_util::stream::iter([Err(io::ErrorKind::Unsupported.into())]))
-    }
+/// A repository whose writes pause for an export.
+pub(crate) struct Export {
+    pub(crate) header: SnapshotHeader,
+    pub(crate) responses: Responses,
+    /// Writes go on when this is dropped.
+    pub(crate) pause: oneshot::Sender<()>,
 }

@@ -1,6 +1,11 @@
 //! Keeps an export of an outvoted primary, or of a replica with another digest, before it imports: the others can be wrong together.
 
-use crate::{checksum, engine::Shared, findings::Kind, payload::SpoolFile, wire::unless_stalled};
+use super::Transfers;
+use crate::{
+    payload::{SpoolFile, checksum},
+    peers::wire::unless_stalled,
+    reports::findings::Kind,
+};
 use futures_util::TryStreamExt as _;
 use quorate::elsewhere;
 use std::{
@@ -13,10 +18,6 @@ use std::{
 /// Maximum number of exports.
 const KEPT_MAX: usize = 100;
 
-pub(crate) fn directory(data: &Path) -> PathBuf {
-    data.join("outvoted")
-}
-
 /// Paths come from clients, so they are no file names.
 fn prefix(path: &str) -> String {
     format!("{:016x}-", checksum::of(path.as_bytes(), 0))
@@ -24,21 +25,21 @@ fn prefix(path: &str) -> String {
 
 /// Tells operators where the export is, or why there is none. `log` is the number of the outvoted log, so only the first attempt to
 /// import keeps one.
-pub(crate) async fn keep(shared: &Shared, path: &str, log: u64) {
-    let file = shared.outvoted.join(format!("{}{log:016x}.export", prefix(path)));
-    let note = match export(shared, path, file.clone()).await {
+pub(crate) async fn keep(transfers: &Transfers, path: &str, log: u64) {
+    let file = transfers.outvoted.join(format!("{}{log:016x}.export", prefix(path)));
+    let note = match export(transfers, path, file.clone()).await {
         Ok(()) => format!("{} has the data of {path} that a snapshot has replaced", file.display()),
         Err(error) => {
             format!("it keeps no export of the data of {path} that a snapshot has replaced: {error}")
         }
     };
     tracing::warn!(path, note, "an outvoted replica imports");
-    shared.findings.note("", &shared.name, Kind::Kept, note);
+    transfers.findings.note("", &transfers.name, Kind::Kept, note);
 }
 
-async fn export(shared: &Shared, path: &str, file: PathBuf) -> io::Result<()> {
-    let bytes_max = shared.options.outvoted_bytes_max;
-    let (directory, name) = (shared.outvoted.clone(), file.clone());
+async fn export(transfers: &Transfers, path: &str, file: PathBuf) -> io::Result<()> {
+    let bytes_max = transfers.options.outvoted_bytes_max;
+    let (directory, name) = (transfers.outvoted.clone(), file.clone());
     let (exists, free) = elsewhere(move || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
         let disk = rustix::fs::statvfs(&directory)?;
@@ -51,8 +52,8 @@ async fn export(shared: &Shared, path: &str, file: PathBuf) -> io::Result<()> {
 
     // The import needs room, too.
     let limit = bytes_max.min(free / 4);
-    let spooling = shared.store.spool.create().await?;
-    let mut data = shared.snapshots.export(path);
+    let spooling = transfers.logs.store.spool.create().await?;
+    let mut data = transfers.service.snapshots.export(path);
     let mut bytes = 0;
     while let Some(chunk) = unless_stalled(data.try_next()).await? {
         bytes += chunk.len() as u64;
@@ -63,7 +64,7 @@ async fn export(shared: &Shared, path: &str, file: PathBuf) -> io::Result<()> {
     }
     let spooled: Arc<SpoolFile> = spooling.finish().await?;
 
-    let directory = shared.outvoted.clone();
+    let directory = transfers.outvoted.clone();
     elsewhere(move || {
         shrink(&directory, bytes_max - bytes)?;
         fs::hard_link(spooled.path(), file)?;
@@ -92,8 +93,8 @@ fn shrink(directory: &Path, bytes_max: u64) -> io::Result<()> {
 }
 
 /// Deletes the exports of a replica that is erased.
-pub(crate) async fn erase(shared: &Shared, path: &str) -> io::Result<()> {
-    let (directory, prefix) = (shared.outvoted.clone(), prefix(path));
+pub(crate) async fn erase(transfers: &Transfers, path: &str) -> io::Result<()> {
+    let (directory, prefix) = (transfers.outvoted.clone(), prefix(path));
     elsewhere(move || {
         for file in fs::read_dir(directory).into_iter().flatten() {
             let file = file?;

@@ -4,22 +4,20 @@
 //!
 //! For a [built-in service](crate::built_in) the receiver responds to the table with an inventory, and gets only what it lacks.
 
-use super::{
-    Data,
-    attempts::{Attempt, Failure},
-    outvoted,
-};
+use super::{Export, Transfers, outvoted};
 use crate::{
-    built_in::Reuse,
-    engine::Shared,
-    findings::Kind,
-    handshake,
-    log::intact_or_lost,
-    mailbox::Notice,
     payload::{CHUNK, Payload},
-    protocol::{Call, Claim, Event, Input, SnapshotHeader},
-    service::{digests, handlers, succeeds},
-    wire::{ExportFailed, Framed, Hello, Signal, SnapshotHead, Versions},
+    peers::{
+        handshake,
+        wire::{ExportFailed, Framed, Hello, Signal, SnapshotHead, Versions},
+    },
+    protocol::{Claim, Event, Input, SnapshotHeader, blame::Failure},
+    reports::{attempt::Attempt, findings::Kind},
+    service::{
+        digests, handlers,
+        snapshots::{Data, built_in::Reuse},
+        succeeds,
+    },
 };
 use bytes::Bytes;
 use futures_util::{TryFutureExt as _, TryStreamExt as _, stream};
@@ -34,8 +32,6 @@ use tokio::{
 const RESTART_WITHIN: Duration = Duration::from_secs(20);
 /// How long a primary of version 1 may take for a snapshot's head, beyond the write that it waits for.
 const VERSION_1_HEAD_WITHIN: Duration = Duration::from_secs(60);
-/// Maximum number of snapshots that a node sends at a time, and that it receives.
-pub(crate) const TRANSFERS_MAX: usize = 32;
 /// The number of rows that are read from the store at a time.
 const ROWS: usize = 64;
 /// Maximum size of an inventory.
@@ -45,42 +41,41 @@ const IMPORT: &str = "the service's import";
 
 /// The primary's side.
 pub(crate) async fn serve(
-    shared: &Arc<Shared>,
-    from: Storage,
+    transfers: &Arc<Transfers>,
+    from: &Storage,
     path: &str,
-    claim: Claim,
+    pause_writes: impl Future<Output = Option<Export>>,
     mut stream: Framed,
 ) -> io::Result<()> {
-    let limit = shared.options.write_timeout;
-    let replaces_writes = shared.findings.has(path, &from, Kind::Lost);
+    let limit = transfers.options.write_timeout;
+    let replaces_writes = transfers.findings.has(path, from, Kind::Lost);
     let paused = async {
-        let turn = shared.exports.acquire().await;
-        let mut call = shared.repositories.mailbox(shared, path).call(Call::Export(claim, from));
-        (turn, call.next().await, call)
+        let turn = transfers.exports.acquire().await;
+        (turn, pause_writes.await)
     };
-    let (_turn, notice, _call) = stream.keep_alive(timeout(limit, paused)).await??;
-    let Ok(Notice::Export { header, mut responses, pause }) = notice else { return Ok(()) };
+    let (_turn, export) = stream.keep_alive(timeout(limit, paused)).await??;
+    let Some(Export { header, mut responses, pause }) = export else { return Ok(()) };
 
     let has_digest = stream.version > 1;
-    let built_in = shared.snapshots.built_in();
+    let built_in = transfers.service.snapshots.built_in();
     let (inventory, awaited_inventory) = oneshot::channel();
     let begin = async {
-        let limit = shared.options.handler_timeout + RESTART_WITHIN;
-        timeout(limit, handlers::until_ended_unless_verified(shared, path)).await.map_err(|_| {
+        let limit = transfers.options.handler_timeout + RESTART_WITHIN;
+        timeout(limit, handlers::until_ended_unless_verified(&transfers.service, path)).await.map_err(|_| {
             io::Error::other(format!("the handler of a call that broke off may still run after {limit:?}"))
         })?;
         tracing::info!(path, index = header.position.index, "an export begins");
-        let digest = if has_digest { digest_of_source(shared, path).await } else { None };
+        let digest = if has_digest { digest_of_source(transfers, path).await } else { None };
         let mut data = match built_in {
             Some(service) => service.export_delta(path, awaited_inventory),
-            None => shared.snapshots.export(path),
+            None => transfers.service.snapshots.export(path),
         };
-        Ok((digest, next_chunk(shared, &mut data).await?, data))
+        Ok((digest, next_chunk(transfers, &mut data).await?, data))
     };
-    let (digest, mut next, mut data) = wait_for_service(shared, path, &mut stream, begin).await?;
+    let (digest, mut next, mut data) = wait_for_service(transfers, path, &mut stream, begin).await?;
     drop(pause);
 
-    let digest_varies = shared.digests.has_varied();
+    let digest_varies = transfers.service.digests.has_varied();
     let is_delta = built_in.is_some();
     stream.write_snapshot_head(&SnapshotHead { header, digest, digest_varies, replaces_writes, is_delta }).await?;
     stream.flush().await?;
@@ -88,16 +83,17 @@ pub(crate) async fn serve(
     let page = if is_delta { 0 } else { ROWS };
     loop {
         let rows;
-        (rows, responses) = shared
+        (rows, responses) = transfers
+            .logs
             .blocking(move |_| Ok((responses.by_ref().take(page).collect::<io::Result<Vec<_>>>()?, responses)))
             .await?;
         if rows.is_empty() {
             break;
         }
         for (id, response) in rows {
-            let response = intact_or_lost(shared, path, response).await?;
+            let response = transfers.logs.intact_or_lost(path, response).await?;
             stream.write(&Some((id, &response))).await?;
-            stream.write_body(&response, Some(&shared.snapshot_rate)).await?;
+            stream.write_body(&response, Some(&transfers.snapshot_rate)).await?;
         }
     }
     stream.write(&None::<()>).await?;
@@ -107,13 +103,13 @@ pub(crate) async fn serve(
     }
     while let Some(data_chunk) = next {
         for chunk in data_chunk.chunks(CHUNK) {
-            stream.keep_alive(shared.snapshot_rate.pass(chunk.len())).await?;
+            stream.keep_alive(transfers.snapshot_rate.pass(chunk.len())).await?;
             stream.write_bytes(chunk).await?;
         }
         stream.flush().await?;
-        next = wait_for_service(shared, path, &mut stream, next_chunk(shared, &mut data)).await?;
+        next = wait_for_service(transfers, path, &mut stream, next_chunk(transfers, &mut data)).await?;
     }
-    shared.findings.clear(path, &shared.name, Kind::Failing);
+    transfers.findings.clear(path, &transfers.name, Kind::Failing);
     stream.signal(Signal::Complete).await?;
     stream.shutdown().await
 }
@@ -138,8 +134,8 @@ async fn write_inventory(stream: &mut Framed, inventory: oneshot::Receiver<Vec<u
 }
 
 /// The next part of an export, for which the service has `export_timeout`.
-pub(super) async fn next_chunk(shared: &Shared, data: &mut Data) -> io::Result<Option<Bytes>> {
-    let limit = shared.options.export_timeout;
+pub(crate) async fn next_chunk(transfers: &Transfers, data: &mut Data) -> io::Result<Option<Bytes>> {
+    let limit = transfers.options.export_timeout;
     timeout(limit, data.try_next()).await.map_err(|_| {
         io::Error::new(
             io::ErrorKind::TimedOut,
@@ -150,7 +146,7 @@ pub(super) async fn next_chunk(shared: &Shared, data: &mut Data) -> io::Result<O
 
 /// Tells the receiver and operators if this part of an export fails.
 async fn wait_for_service<T>(
-    shared: &Shared,
+    transfers: &Transfers,
     path: &str,
     stream: &mut Framed,
     work: impl Future<Output = io::Result<T>>,
@@ -158,22 +154,22 @@ async fn wait_for_service<T>(
     let result = stream.keep_alive(work).await?;
     if let Err(error) = &result {
         tracing::warn!(%error, path, "the export has failed");
-        shared.findings.set(path, &shared.name, Condition::Failing(format!("export: {error}")));
-        stream.signal(Signal::Failed(format!("the export on {} has failed: {error}", shared.name))).await?;
+        transfers.findings.set(path, &transfers.name, Condition::Failing(format!("export: {error}")));
+        stream.signal(Signal::Failed(format!("the export on {} has failed: {error}", transfers.name))).await?;
         stream.shutdown().await?;
     }
     result
 }
 
 /// A snapshot without a digest is better than none.
-async fn digest_of_source(shared: &Arc<Shared>, path: &str) -> Option<u64> {
-    let digest = digests::compute(shared, path, digests::PAUSE_MAX).await;
+async fn digest_of_source(transfers: &Arc<Transfers>, path: &str) -> Option<u64> {
+    let digest = digests::compute(&transfers.service, path, digests::PAUSE_MAX).await;
     match &digest {
         Err(error) if ![io::ErrorKind::Unsupported, io::ErrorKind::NotConnected].contains(&error.kind()) => {
             let why = format!("the import of its last snapshot could not be checked: {error}");
-            shared.findings.note(path, &shared.name, Kind::Uncompared, why);
+            transfers.findings.note(path, &transfers.name, Kind::Uncompared, why);
         }
-        _ => shared.findings.clear(path, &shared.name, Kind::Uncompared),
+        _ => transfers.findings.clear(path, &transfers.name, Kind::Uncompared),
     }
     digest.ok()
 }
@@ -188,15 +184,15 @@ pub(crate) struct Fetched {
 
 /// Asks the primary, and reads the header. Counts a failure.
 pub(crate) async fn fetch(
-    shared: &Shared,
+    transfers: &Transfers,
     path: &str,
     claim: Claim,
     attempt: Attempt,
 ) -> Option<(SnapshotHeader, Fetched)> {
-    match read_head(shared, path, claim, attempt.clone()).await {
+    match read_head(transfers, path, claim, attempt.clone()).await {
         Ok(fetched) => Some((fetched.head.header, fetched)),
         Err(error) => {
-            shared.attempts.add_failure(path, &attempt, source_failure(&error));
+            transfers.attempts.add_failure(path, &attempt, source_failure(&error));
             None
         }
     }
@@ -215,15 +211,16 @@ fn source_failure(error: &io::Error) -> Failure {
     })
 }
 
-async fn read_head(shared: &Shared, path: &str, claim: Claim, attempt: Attempt) -> io::Result<Fetched> {
-    let _turn = Arc::clone(&shared.imports).acquire_owned().await.map_err(io::Error::other)?;
+async fn read_head(transfers: &Transfers, path: &str, claim: Claim, attempt: Attempt) -> io::Result<Fetched> {
+    let _turn = Arc::clone(&transfers.imports).acquire_owned().await.map_err(io::Error::other)?;
     let primary = claim.primary.clone().ok_or(io::ErrorKind::NotFound)?;
-    let hello = Hello::Export { from: shared.name.clone(), path: path.to_owned(), claim, versions: Versions::OWN };
+    let hello = Hello::Export { from: transfers.name.clone(), path: path.to_owned(), claim, versions: Versions::OWN };
     attempt.advance("a connection to the primary");
-    let mut stream = handshake::open(shared, &primary, &hello).await?;
+    let mut stream = handshake::open(&transfers.peers, &primary, &hello).await?;
 
     // A primary of a later version has timeouts of its own, and says that it is still at work.
-    let limit = if stream.version == 1 { shared.options.write_timeout + VERSION_1_HEAD_WITHIN } else { Duration::MAX };
+    let limit =
+        if stream.version == 1 { transfers.options.write_timeout + VERSION_1_HEAD_WITHIN } else { Duration::MAX };
     attempt.advance("the first byte of the primary's export");
     let asked = Instant::now();
     let head = timeout(limit, stream.read_snapshot_head()).await?;
@@ -247,7 +244,7 @@ pub(crate) enum Replaced {
 
 /// Returns the result for the protocol. `log` is the number of the next log.
 pub(crate) async fn import(
-    shared: &Arc<Shared>,
+    transfers: &Arc<Transfers>,
     path: &str,
     log: u64,
     fetched: Fetched,
@@ -257,25 +254,25 @@ pub(crate) async fn import(
     let attempt = fetched.attempt.clone();
     let import = async {
         let Fetched { head, mut stream, _turn, attempt } = fetched;
-        if head.is_delta != shared.snapshots.built_in().is_some() {
+        if head.is_delta != transfers.service.snapshots.built_in().is_some() {
             return Err(io::Error::other("only one of this node and its primary runs with --files"));
         }
         attempt.advance("the primary's request table");
-        receive_responses(shared, log, &mut stream).await?;
+        receive_responses(transfers, log, &mut stream).await?;
         attempt.advance("the service's digest or export of the data that it replaces");
         match replaced {
-            Replaced::Uncertain if has_data_of(shared, path, &head).await => {
+            Replaced::Uncertain if has_data_of(transfers, path, &head).await => {
                 tracing::info!(path, "a replica in doubt has the digest of its primary, and needs no import");
                 return Ok(());
             }
-            Replaced::Outvoted(log) => outvoted::keep(shared, path, log).await,
+            Replaced::Outvoted(log) => outvoted::keep(transfers, path, log).await,
             Replaced::Uncertain | Replaced::Other => {}
         }
-        receive_data(shared, path, stream, attempt.clone(), replaced).await?;
+        receive_data(transfers, path, stream, attempt.clone(), replaced).await?;
 
         let Some(expected) = head.digest else { return Ok(()) };
         attempt.advance("the service's digest");
-        match digests::compute(shared, path, shared.options.write_timeout).await {
+        match digests::compute(&transfers.service, path, transfers.options.write_timeout).await {
             Ok(digest) if digest != expected => {
                 differs = true;
                 Err(io::Error::other(
@@ -289,28 +286,28 @@ pub(crate) async fn import(
     let import = import.inspect_err(|error| {
         let of_source = error.get_ref().and_then(|inner| inner.downcast_ref::<Failure>()).cloned();
         let failure = of_source.unwrap_or_else(|| Failure::Target(format!("import: {error}")));
-        shared.attempts.add_failure(path, &attempt, failure);
+        transfers.attempts.add_failure(path, &attempt, failure);
     });
-    let has_succeeded = succeeds(shared, path, "import", import).await;
+    let has_succeeded = succeeds(&transfers.service, path, "import", import).await;
     if differs { Event::ImportDiffers } else { Input::Imported(has_succeeded).into() }
 }
 
-async fn has_data_of(shared: &Arc<Shared>, path: &str, snapshot: &SnapshotHead) -> bool {
+async fn has_data_of(transfers: &Arc<Transfers>, path: &str, snapshot: &SnapshotHead) -> bool {
     snapshot.digest.is_some()
-        && digests::compute(shared, path, digests::PAUSE_MAX).await.ok() == snapshot.digest
-        && (snapshot.digest_varies || shared.digests.has_varied())
+        && digests::compute(&transfers.service, path, digests::PAUSE_MAX).await.ok() == snapshot.digest
+        && (snapshot.digest_varies || transfers.service.digests.has_varied())
 }
 
-async fn receive_responses(shared: &Shared, log: u64, stream: &mut Framed) -> io::Result<()> {
-    while let Some((id, response)) = stream.read_row(&shared.store.spool).await? {
-        let now = shared.now();
-        shared.blocking(move |store| store.add_response(log, now, id, &response)).await?;
+async fn receive_responses(transfers: &Transfers, log: u64, stream: &mut Framed) -> io::Result<()> {
+    while let Some((id, response)) = stream.read_row(&transfers.logs.store.spool).await? {
+        let now = transfers.logs.clock.now();
+        transfers.logs.blocking(move |store| store.add_response(log, now, id, &response)).await?;
     }
     Ok(())
 }
 
 async fn receive_data(
-    shared: &Arc<Shared>,
+    transfers: &Arc<Transfers>,
     path: &str,
     mut stream: Framed,
     attempt: Attempt,
@@ -318,7 +315,7 @@ async fn receive_data(
 ) -> io::Result<()> {
     tracing::info!(path, "an import begins");
     let began = Instant::now();
-    let limit = shared.options.import_timeout;
+    let limit = transfers.options.import_timeout;
     attempt.advance(IMPORT);
     let read_chunk = move |(mut stream, attempt): (Framed, Attempt)| async move {
         if began.elapsed() > limit {
@@ -332,19 +329,19 @@ async fn receive_data(
         attempt.advance(IMPORT);
         Ok(chunk.map(|chunk| (chunk.into(), (stream, attempt))))
     };
-    let (of, name, mut bytes) = (Arc::clone(shared), path.to_owned(), 0);
+    let (of, name, mut bytes) = (Arc::clone(transfers), path.to_owned(), 0);
     let progress = move |chunk: &Bytes| {
         bytes += chunk.len() as u64;
         of.findings.set(&name, &of.name, Condition::Importing { bytes });
     };
     let data = move |stream| stream::try_unfold((stream, attempt), read_chunk).inspect_ok(progress);
-    if let Some(service) = shared.snapshots.built_in() {
+    if let Some(service) = transfers.service.snapshots.built_in() {
         let (inventory, awaited_inventory) = oneshot::channel();
         let data = async move { write_inventory(&mut stream, awaited_inventory).await.map(|()| data(stream)) };
         let reuse = if replaced == Replaced::Uncertain { Reuse::Trusted } else { Reuse::Scrubbed };
         service.import_delta(path, reuse, inventory, Box::pin(data.try_flatten_stream())).await?;
     } else {
-        shared.snapshots.import(path, Box::pin(data(stream))).await?;
+        transfers.service.snapshots.import(path, Box::pin(data(stream))).await?;
     }
     tracing::info!(path, took = ?began.elapsed(), "an import has succeeded");
     Ok(())

@@ -1,4 +1,4 @@
-//! The modules of the router and the server use each other in one direction.
+//! The modules of the packages beside the supervisor use each other in one direction.
 
 use crate::{module_of, source::Source};
 
@@ -22,8 +22,8 @@ const ORDERS: &[(&str, &[&str])] = &[
     ("router/src/call/", &["context", PARENT, "response", "create failing nodes progress record replay"]),
     ("router/src/library/", &["read write", "read_quorum reconcile", "attempt"]),
     ("router/src/sidecar/", &["routes", "paths", "takeovers"]),
-    (
-        "files/src/",
+    ("sidecar/src/", &["fuzzing", "node", "engine", "driver", "snapshot", "service", "peers", "log", "payload reports", "options protocol runtime"]),
+("files/src/",
         &["front", "call", "run", "program", "view", "image options", "cut placeholders", "gate symlink tree"],
     ),
     (

@@ -1,0 +1,126 @@
+//! Whether this process holds its node's name, by the rules of [`Lineage`] and [`Sightings`].
+//!
+//! A process that hears of a stamp which its disk lacks is **displaced**. It forks at once if that stamp is an earlier process's. From a
+//! later one it takes the name back only if a supervisor goes on watching this one.
+
+use quorate::rules::{
+    backoff::Backoff,
+    ids::{EpochLogId, Storage},
+    sidecar::{Lineage, Roster, Sightings, Stamp},
+    time::Timestamp,
+};
+use std::time::Duration;
+
+/// How long a displaced process waits before it takes its name back. Two take turns while supervisors disagree about the address.
+const RECLAIM: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+
+/// One process's hold on its name, and what it has seen of all others.
+pub(crate) struct Tenancy {
+    name: Storage,
+    /// The identity of the epoch log, without a fork.
+    disk: EpochLogId,
+    /// As last stored.
+    lineage: Lineage,
+    /// Whether the last stamp of `lineage` is this process's.
+    has_claimed: bool,
+    /// Only grows.
+    roster: Roster,
+    /// Ends only by a fork.
+    displacement: Option<Displacement>,
+    reclaim: Backoff,
+}
+
+struct Displacement {
+    /// A supervisor that still watches this process then makes it fork.
+    until: Timestamp,
+    may_fork: bool,
+}
+
+impl Tenancy {
+    pub(crate) fn new(name: Storage, disk: EpochLogId, lineage: Lineage) -> Self {
+        Self {
+            name,
+            disk,
+            lineage,
+            has_claimed: false,
+            roster: Roster::default(),
+            displacement: None,
+            reclaim: RECLAIM,
+        }
+    }
+
+    /// The identity under which the epoch log is reported.
+    pub(crate) fn log(&self) -> EpochLogId {
+        self.lineage.log(&self.disk)
+    }
+
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    pub(crate) fn seen(&self, name: &Storage) -> Sightings {
+        self.roster.0.get(name).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn is_displaced(&self) -> bool {
+        self.displacement.is_some()
+    }
+
+    /// Whether this process and that of a peer both hold their names. The first release sends no stamp.
+    pub(crate) fn may_meet(&self, peer: &Storage, stamp: Option<Stamp>) -> bool {
+        !self.is_displaced() && stamp.is_none_or(|stamp| self.seen(peer).is_holder(stamp))
+    }
+
+    /// Takes in what others have seen. Returns the names that have passed to another process.
+    pub(crate) fn observe(&mut self, roster: &Roster) -> Vec<Storage> {
+        let mut passed = Vec::new();
+        for (name, sightings) in &roster.0 {
+            let former = self.seen(name).holder();
+            self.roster.merge(&Roster::of(name.clone(), sightings.clone()));
+            if former.is_some_and(|former| !self.seen(name).is_holder(former)) {
+                passed.push(name.clone());
+            }
+        }
+        passed
+    }
+
+    /// Follows each change of the roster or the lineage. Returns whether a displacement begins.
+    pub(crate) fn displace_if_outdated(&mut self, now: Timestamp) -> bool {
+        if !self.has_claimed || self.is_displaced() {
+            return false;
+        }
+        let Some(rival) = self.lineage.lacks(&self.seen(&self.name)) else { return false };
+        let until = now.after(self.reclaim.pause());
+        self.displacement = Some(Displacement { until, may_fork: rival < self.lineage.stamp() });
+        true
+    }
+
+    /// A supervisor that knows the current addresses watches this process.
+    pub(crate) fn note_watched(&mut self, now: Timestamp) {
+        if let Some(displacement) = &mut self.displacement {
+            displacement.may_fork |= now >= displacement.until;
+        }
+    }
+
+    /// The lineage with the next stamp, to be stored. `process` is random.
+    pub(crate) fn next_lineage(&self, unix_millis: u64, process: u64) -> Lineage {
+        let mut next = self.lineage.clone();
+        if !self.has_claimed || self.displacement.as_ref().is_some_and(|known| known.may_fork) {
+            next.claim(&self.seen(&self.name), unix_millis, process);
+        } else {
+            next.tick();
+        }
+        next
+    }
+
+    /// The result of [`Tenancy::next_lineage`] is on disk. Returns whether it has forked.
+    pub(crate) fn note_stored(&mut self, next: Lineage) -> bool {
+        let has_forked = next.log(&self.disk) != self.log();
+        if has_forked {
+            self.displacement = None;
+        }
+        self.lineage = next;
+        self.has_claimed = true;
+        has_forked
+    }
+}
