@@ -113,7 +113,7 @@ perform() {
     fsx) need "${mount_tools[@]}" fsx && VIEW_SEEDS=8 cargo test "${view[@]}" view::tests::random ;;
     searches)
       need postgres && QUORATE_HISTORIES=300 cargo test "${everything[@]}" --test stores --test postgres ::histories &&
-        QUORATE_TESTS=long cargo test --locked --test actors --test properties --test simulation
+        QUORATE_TESTS=long cargo test --locked --test actors --test properties --test schedules --test simulation
       ;;
     mmap | temporal | optuna)
       need "${history_tools[@]}" python temporal && binaries && SECONDS_OF_FAULTS=120 "$histories/files" "$program" "$1"

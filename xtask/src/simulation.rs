@@ -38,9 +38,7 @@ impl Search {
             (Search::Clusters, true) => &["build", "--release", "-p", "quorate-simulation"],
             (Search::Clusters, false) => &["run", "--release", "-p", "quorate-simulation", "--", "--find", SEEDS],
             (Search::Sidecar, true) => &["test", "--release", "-p", "quorate-sidecar", "--test=schedules", "--no-run"],
-            (Search::Sidecar, false) => {
-                &["test", "--release", "-p", "quorate-sidecar", "--test=schedules", "histories"]
-            }
+            (Search::Sidecar, false) => &["test", "--release", "-p", "quorate-sidecar", "--test=schedules"],
         };
         let mut cargo = Command::new("cargo");
         cargo.current_dir(&copy.tree).env("CARGO_TARGET_DIR", &copy.target).env("SEEDS", SEEDS).args(arguments);
@@ -53,7 +51,12 @@ impl Search {
         match self {
             Search::Clusters => output.status.success().then(|| said.trim().to_owned()),
             Search::Sidecar => {
-                said.lines().find_map(|line| line.strip_prefix("history ")).map(|found| found.replacen(": ", " | ", 1))
+                let of_history = said
+                    .lines()
+                    .find_map(|line| line.strip_prefix("history "))
+                    .map(|found| found.replacen(": ", " | ", 1));
+                let failed_test = said.lines().find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+                of_history.or(failed_test.map(|test| format!("1 | {test}")))
             }
         }
     }
@@ -79,6 +82,8 @@ struct Defect {
     /// Whether the simulation needs `--sidecars` to find it.
     #[serde(default)]
     sidecars: bool,
+    /// The sidecar's tests that must find it, if not the random histories.
+    tests: Option<String>,
 }
 
 impl Defect {
@@ -108,6 +113,9 @@ pub fn run(search: Search, names: &[&str]) -> Result<bool, Box<dyn Error>> {
     {
         let mut command = search.cargo(&copy, false);
         command.args(defect.sidecars.then_some("--sidecars")).env("QUORATE_DEFECT", &defect.name);
+        if let Search::Sidecar = search {
+            command.arg(defect.tests.as_deref().unwrap_or("histories")).env("QUORATE_TESTS", "long");
+        }
         let found = search.finding(&command.output()?);
         all_found &= found.is_some();
         println!("| {} | {} |", defect.what, found.as_deref().unwrap_or("not found |"));

@@ -3,11 +3,11 @@
 use super::Driver;
 use crate::{
     payload::{Comparison, Payload, VERIFY, purpose},
-    protocol::{Entry, Event, Purpose, Replica, Route, State},
-    reports::findings::Kind,
+    protocol::{Entry, Event, Input, Obstacle, Position, Purpose, Replica, Route, State},
+    reports::findings::{Kind, describe},
     service::{
         callers::{self, SNAPSHOT_COST},
-        handlers, positions,
+        digests, handlers, positions,
     },
 };
 use quorate::rules::{
@@ -15,10 +15,13 @@ use quorate::rules::{
     sidecar::{CheckKind, Condition},
     time::Timestamp,
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 /// Maximum number of methods that are named as the possible cause of a difference.
 const SUSPECTS_MAX: usize = 4;
+
+/// How long a takeover waits for a digest. Less than a primary waits for its in-sync replicas.
+const TAKEOVER_DIGEST_MAX: Duration = Duration::from_millis(750);
 
 impl Driver {
     pub(super) fn verify_if_due(&mut self, route: &Route) {
@@ -61,24 +64,57 @@ impl Driver {
     }
 
     /// Also of a replica in doubt, which a takeover must not prefer to an intact one.
-    pub(super) async fn is_newly_damaged(&mut self, replica: &Replica<Payload>) -> bool {
+    async fn is_newly_damaged(&mut self, replica: &Replica<Payload>) -> bool {
         let Some(service) = self.parts.service.snapshots.built_in() else { return false };
         matches!(replica.state(), State::At(_) | State::Doubtful(_))
             && replica.execution().is_none()
             && service.is_newly_damaged(&self.path, self.log.head.has_data).await
     }
 
-    /// Whether the service of a certain replica has come back with older data.
-    pub(super) async fn has_lost_writes(&mut self, replica: &Replica<Payload>) -> bool {
+    /// Puts the replica in doubt if its service has found damage, or has come back with older data. Returns when to wake it then.
+    pub(super) async fn check_service(&mut self, replica: &mut Replica<Payload>) -> io::Result<Option<Timestamp>> {
         let is_certain = replica.state().position().is_some() && replica.execution().is_none();
-        let has_lost =
-            is_certain && positions::has_lost_writes(&self.parts.service, &self.path, self.log.head.last_write).await;
-        if has_lost {
+        let event = if self.is_newly_damaged(replica).await {
+            Input::Resync.into()
+        } else if is_certain
+            && let Some(data_end) = positions::audit(&self.parts.service, &self.path, self.log.head.last_write).await
+        {
             let why = "the service's position is before a write that it has confirmed, so the replica imports";
             tracing::error!(path = &*self.path, "{why}");
             self.parts.findings.note(&self.path, &self.parts.name, Kind::Position, why.to_owned());
-        }
-        has_lost
+            Event::LostWrites(data_end)
+        } else {
+            return Ok(None);
+        };
+        let wake = self.step(replica, event).await?;
+        self.report_doubt(replica.state());
+        Ok(wake)
+    }
+
+    pub(super) fn report_obstacle(&mut self, obstacle: &Obstacle) {
+        let Some(claim) = &self.durable.fence else { return };
+        let name = &self.parts.name;
+        let list = |replicas: &BTreeSet<Storage>| Vec::from_iter(replicas.iter().map(Storage::as_str)).join(" and ");
+        let why = match obstacle {
+            Obstacle::Replicas(replicas) => {
+                let own = if self.durable.doubt.is_some() { "data is in doubt" } else { "disk may be an older one" };
+                let replicas = list(replicas);
+                format!("the primary's {own}, and it waits for in-sync replicas that could take over: {replicas}")
+            }
+            Obstacle::OtherData(replicas) => format!(
+                "the data of the restarted primary differs from that of {}, and no log tells which is right",
+                list(replicas)
+            ),
+            Obstacle::LostWrite(write) => {
+                format!("every in-sync replica lacks the acknowledged write {}", describe(*write))
+            }
+        };
+        let why = format!(
+            "{why}. To go on with the data of {name}, run `quorate accept-dataloss --id {} --keep {name}`",
+            claim.repository
+        );
+        self.parts.findings.block(&self.path, name, claim.repository, &why);
+        self.is_blocked = true;
     }
 
     pub(super) fn inspect(&mut self) {
@@ -89,6 +125,13 @@ impl Driver {
             handlers::until_ended(&parts.service, &path).await;
             Event::Inspected(positions::applied_once_reachable(&parts.service, &path, last_write).await)
         });
+    }
+
+    pub(super) fn digest(&mut self) {
+        let service = Arc::clone(&self.parts.service);
+        let path = Arc::clone(&self.path);
+        self.work
+            .spawn(async move { Event::Digest(digests::compute(&service, &path, TAKEOVER_DIGEST_MAX).await.ok()) });
     }
 
     /// Has supervisors wake the primary of a replica in doubt, so that no call has to.
@@ -112,8 +155,8 @@ impl Driver {
         }
     }
 
-    pub(super) fn report_loss(&self, replica: &Storage) {
-        let why = format!("{replica} may have acknowledged writes that the primary lacks");
+    pub(super) fn report_loss(&self, replica: &Storage, write: Position) {
+        let why = format!("{replica} may have acknowledged writes that the primary lacks, up to {}", describe(write));
         if !self.parts.findings.has(&self.path, replica, Kind::Lost) {
             tracing::error!(path = &*self.path, "{why}");
         }

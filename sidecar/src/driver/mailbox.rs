@@ -4,11 +4,11 @@ use super::error::Error;
 use crate::{
     log::Trim,
     payload::Payload,
-    protocol::{self, Call, CallId, Entry, Input, Message, Refusal, SnapshotHeader, Standing},
+    protocol::{self, Call, CallId, Entry, Input, Message, Refusal, Standing, Survivor},
     reports::progress::Progress,
     snapshot::{Export, Fetched},
 };
-use quorate::rules::ids::Storage;
+use quorate::rules::ids::{RepositoryId, Storage};
 use std::{
     sync::{
         Arc,
@@ -30,14 +30,16 @@ pub(crate) enum Event {
         _permit: OwnedSemaphorePermit,
     },
     Call(CallId, Call<Payload>, mpsc::UnboundedSender<Result<Notice, Error>>),
-    Fetched(u64, Option<Box<(SnapshotHeader, Fetched)>>),
+    Fetched(u64, Option<Box<Fetched>>),
     Trim(Trim),
     /// A digest has taken this long, which is too long for samples.
     SlowDigest(Duration),
     /// The task must end, so that the log can be replaced.
     LogDamaged,
     /// The sender is told when the input's effects are on disk.
-    Awaited(Input<Payload>, oneshot::Sender<()>),
+    Awaited(protocol::Event<Payload>, oneshot::Sender<()>),
+    /// Another node is about to delete its replica. The sender is dropped unless this one is certain of that repository.
+    Describe(RepositoryId, oneshot::Sender<Survivor>),
     /// The sender is dropped when the replica is at rest.
     Rest(oneshot::Sender<()>),
 }
@@ -102,7 +104,7 @@ impl Mailbox {
     }
 
     /// Fails if the log does.
-    pub(crate) fn awaited(&self, input: Input<Payload>) -> oneshot::Receiver<()> {
+    pub(crate) fn awaited(&self, input: protocol::Event<Payload>) -> oneshot::Receiver<()> {
         let (told, done) = oneshot::channel();
         self.post(Event::Awaited(input, told));
         done

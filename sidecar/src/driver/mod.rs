@@ -5,6 +5,7 @@
 //! | `parts` | what all tasks use, and how calls reach them |
 //! | `repositories`, `mailbox` | which repositories have a task, what idle ones keep, and the events of a task |
 //! | `metadata`, `error` | how much metadata may wait; why a call ends without a response |
+//! | `replacing` | a task's imports and deletions, and the copies that precede them |
 //! | `checks`, `catch_up`, `alarm` | a task's checks of the service, its watch over a copier's order, and its timer |
 
 mod alarm;
@@ -14,6 +15,7 @@ pub(crate) mod error;
 pub(crate) mod mailbox;
 pub(crate) mod metadata;
 pub(crate) mod parts;
+mod replacing;
 pub(crate) mod repositories;
 
 use crate::{
@@ -24,23 +26,24 @@ use crate::{
         wire::MessageHead,
     },
     protocol::{
-        self, Action, Call, CallId, Context, Doubt, Durable, Effect, Entry, Extent, Input, Lag, Message, Replica,
-        Request, RequestKind, Route, Standing, Suspended,
+        self, Action, Call, CallId, Context, Durable, Effect, Entry, Input, Lag, Message, Replica, Request,
+        RequestKind, Route, Standing, Suspended,
     },
     reports::{findings::Kind, progress::Activity},
     runtime::random,
-    service::{execution::Job, sampling::SLOW_FACTOR, succeeds},
-    snapshot::{self, Export, Fetched, Replaced, outvoted},
+    service::{execution::Job, sampling::SLOW_FACTOR},
+    snapshot::Export,
 };
 use error::Error;
 use futures_util::FutureExt as _;
 use mailbox::{Event, Mailbox, Notice};
 use parts::Parts;
 use quorate::rules::{ids::Storage, sidecar::Condition, time::Timestamp};
+use replacing::Snapshot;
 use std::{collections::HashMap, io, ops::Range, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use tokio::{
     sync::{mpsc, oneshot},
-    task::{AbortHandle, JoinSet},
+    task::JoinSet,
 };
 
 /// How long an idle repository keeps its task.
@@ -51,11 +54,6 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const SHARED_BYTES_MAX: u64 = 256 * 1_024;
 const IN_DOUBT: &str = "the primary's data is in doubt, and it waits for in-sync replicas that could take over";
 const ISOLATED: &str = "too few replicas respond to the primary";
-
-enum Snapshot {
-    Fetching(AbortHandle),
-    Arrived(Box<Fetched>),
-}
 
 struct Driver {
     parts: Arc<Parts>,
@@ -142,6 +140,10 @@ impl Driver {
         let context = Context {
             extent: self.log.head.extent,
             confirmed: self.log.head.confirmed,
+            provenance: self.log.head.provenance.as_deref().cloned(),
+            last_write: self.log.head.last_write,
+            acknowledged: self.log.head.acknowledged,
+            is_built_in: self.parts.service.snapshots.built_in().is_some(),
             has_lost_log: self.parts.logs.store.has_lost_log(),
             purpose: purpose,
         };
@@ -164,7 +166,13 @@ impl Driver {
                 Some(event) = events.recv() => Some(*event),
                 () = alarm.until(self.parts.logs.clock.instant(wake.unwrap_or(now.after(LINGER)))) => None,
             };
+            replica.set_continuity(self.parts.epochs.continuity().unwrap_or(self.parts.instance));
             let input = match next {
+                Some(Event::Describe(repository, told)) => {
+                    wake = self.check_service(&mut replica).await?.or(wake);
+                    self.describe(&replica, repository, told);
+                    None
+                }
                 Some(event) => self.accept(event, &replica),
                 None if wake.is_some() => Some((Input::Timer.into(), None)),
                 None => {
@@ -182,9 +190,7 @@ impl Driver {
             // Fails after damage: what the replica has in memory must confirm nothing any more.
             self.parts.logs.store.lease()?;
             let Some((input, told)) = input else { continue };
-            if self.is_newly_damaged(&replica).await || self.has_lost_writes(&replica).await {
-                self.step(&mut replica, Input::Resync.into()).await?;
-            }
+            self.check_service(&mut replica).await?;
             self.observe_catch_up(&input, replica.state());
             wake = self.step(&mut replica, input).await?;
             self.watch_catch_up(&replica);
@@ -211,8 +217,13 @@ impl Driver {
                 match action {
                     Action::Effect(effect) => result = self.carry_out(effect, replica).await?.or(result),
                     Action::SetExtent(extent) => self.log.head.extent = extent,
+                    Action::Digest => self.digest(),
                     Action::Inspect => self.inspect(),
-                    Action::ReportLoss(replica) => self.report_loss(&replica),
+                    Action::SetProvenance(provenance) => self.log.head.provenance = Some(provenance),
+                    Action::AskSurvivor(ticket, claim) => self.ask_survivor(ticket, claim),
+                    Action::Keep(ticket, risk) => self.keep(ticket, risk),
+                    Action::ReportLoss(replica, write) => self.report_loss(&replica, write),
+                    Action::ReportObstacle(obstacle) => self.report_obstacle(&obstacle),
                     Action::Log(transition) => {
                         self.parts.transitions.log(&self.path, self.durable.fence.as_ref(), &transition)
                     }
@@ -279,20 +290,14 @@ impl Driver {
                 self.callers.insert(id, caller);
                 Input::Call(id, call)
             }
-            Event::Fetched(ticket, fetched) => {
-                while self.fetches.try_join_next().is_some() {}
-                self.snapshots.remove(&ticket)?;
-                let (header, stream) = fetched.map(|fetched| *fetched).unzip();
-                self.snapshots.extend(stream.map(|stream| (ticket, Snapshot::Arrived(Box::new(stream)))));
-                Input::Snapshot(ticket, header)
-            }
+            Event::Fetched(ticket, fetched) => return Some((self.fetched(ticket, fetched)?, None)),
             Event::Trim(Trim { log, expired, oversize, excess }) => {
                 // Only a lack of space may make an import futile.
                 let oversize = replica.snapshot_pin(self.parts.now()).map_or(oversize, |pin| oversize.min(pin));
                 (log == self.log.head.log).then_some(Input::Trim { expired, excess: excess.max(oversize) })?
             }
-            Event::LogDamaged => return None,
-            Event::Awaited(input, told) => return Some((input.into(), Some(told))),
+            Event::LogDamaged | Event::Describe(..) => return None,
+            Event::Awaited(input, told) => return Some((input, Some(told))),
             Event::Rest(resting) => {
                 self.resting.push(resting);
                 Input::Timer
@@ -330,7 +335,9 @@ impl Driver {
             Effect::LogEntry(entry) => {
                 self.sample_if_due(&entry);
                 // The standing is that after all entries of this step.
-                self.log.head.confirmed = replica.standing().confirmed.min(Some(entry.position));
+                let standing = replica.standing();
+                self.log.head.confirmed = standing.confirmed.min(Some(entry.position));
+                self.log.head.acknowledged = standing.testimony.and_then(|own| own.acknowledged);
                 self.log.append(entry).await?;
             }
             Effect::ResetLog { start, snapshot } => {
@@ -376,54 +383,15 @@ impl Driver {
                 let (pause, ended) = oneshot::channel();
                 self.work.spawn(ended.map(move |_| Input::ExportFixed(call).into()));
                 let responses = parts.logs.store.responses(self.log.head.log)?;
-                self.finish(call, Ok(Notice::Export(Box::new(Export { header, responses, pause }))));
+                self.finish(
+                    call,
+                    Ok(Notice::Export(Box::new(Export { header, survivor: replica.survivor(), responses, pause }))),
+                );
             }
-            Effect::FetchSnapshot(ticket, claim) => {
-                let Some(attempt) = self.begin_snapshot(ticket, &claim, replica.state()) else {
-                    return Ok(Some(Input::Snapshot(ticket, None)));
-                };
-                let mailbox = self.mailbox.clone();
-                let fetching = self.fetches.spawn(async move {
-                    let fetched = snapshot::fetch(&parts.transfers, &path, claim, attempt).await;
-                    mailbox.post(Event::Fetched(ticket, fetched.map(Box::new)));
-                });
-                self.snapshots.insert(ticket, Snapshot::Fetching(fetching));
-            }
-            Effect::DropSnapshot(ticket) => {
-                self.end_snapshot(ticket, None);
-                if let Some(Snapshot::Fetching(fetching)) = self.snapshots.remove(&ticket) {
-                    fetching.abort();
-                }
-                self.log.alone(move |store, _, _| store.discard_responses(ticket)).await?;
-            }
-            Effect::Import(ticket) => {
-                let Some(Snapshot::Arrived(stream)) = self.snapshots.remove(&ticket) else {
-                    return Ok(Some(Input::Imported(false)));
-                };
-                let head = &self.log.head;
-                let replaced = match self.durable.doubt {
-                    _ if stream.head.replaces_writes => Replaced::Outvoted(head.log),
-                    Some(Doubt::Outvoted) if !head.has_lost_settlement => Replaced::Outvoted(head.log),
-                    Some(Doubt::Diverged) if head.has_other_digest => Replaced::Outvoted(head.log),
-                    Some(Doubt::Uncertain) if head.extent < Some(Extent::Data) => Replaced::Uncertain,
-                    _ => Replaced::Other,
-                };
-                self.work
-                    .spawn(async move { snapshot::import(&parts.transfers, &path, ticket, *stream, replaced).await });
-            }
-            Effect::Remove => {
-                self.in_service = Some(Activity::in_service("deletion"));
-                self.log.head.left_over = None;
-                self.log.head.has_data = false;
-                self.log.alone(|store, path, head| store.purge(path, head)).await?;
-                self.work.spawn(async move {
-                    let removal = async {
-                        outvoted::erase(&parts.transfers, &path).await?;
-                        parts.service.snapshots.remove(&path).await
-                    };
-                    Input::Removed(succeeds(&parts.service, &path, "removal", removal).await).into()
-                });
-            }
+            Effect::FetchSnapshot(ticket, claim) => return Ok(self.fetch(ticket, claim, replica.state())),
+            Effect::DropSnapshot(ticket) => self.drop_snapshot(ticket).await?,
+            Effect::Import(ticket) => return Ok(self.import(ticket)),
+            Effect::Remove => self.remove().await?,
             Effect::Diverged(request) => self.report_divergence(&request).await,
             Effect::Outvoted(index) => self.report_outvoted(index).await,
             Effect::Send(to, message) => self.send(to, message, replica.standing(), false).await?,

@@ -37,6 +37,11 @@ pub trait Epochs: Send + Sync + 'static {
     fn repositories(&self) -> BTreeSet<RepositoryId> {
         BTreeSet::new()
     }
+    /// A number that stays the same across restarts for as long as the disk is known not to have gone back. Default: unknown.
+    #[doc(hidden)]
+    fn continuity(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// One engine. The modules below `driver` see only their own part.
@@ -44,6 +49,8 @@ pub(crate) struct Parts {
     pub(crate) name: Storage,
     pub(crate) options: Arc<Options>,
     pub(crate) tasks: Tasks,
+    /// Random. It stands for [`Epochs::continuity`] while that is unknown.
+    pub(crate) instance: u64,
 
     pub(crate) logs: Arc<Logs>,
     pub(crate) service: Arc<Service>,

@@ -27,14 +27,14 @@ use crate::{
     },
     log::{Logs, Store, trim},
     options::Options,
-    payload::{Body, Comparison},
+    payload::{Body, Comparison, Payload},
     peers::{
         Peers, handshake,
         link::{Network, Stream},
     },
-    protocol::{self, Call, Input, Refusal, RequestId, Retry, Route},
+    protocol::{self, Call, Claim, Input, Refusal, RequestId, Retry, Route},
     reports::{checks::Checks, findings::Findings, progress::SlowWrites, transitions::Transitions},
-    runtime::Tasks,
+    runtime::{Tasks, random},
     service::{
         self, Service,
         callers::Debts,
@@ -45,7 +45,7 @@ use crate::{
         quarantine::Quarantine,
         snapshots::Snapshots,
     },
-    snapshot::Transfers,
+    snapshot::{Transfers, kept},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -62,6 +62,9 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tower::BoxError;
+
+const UNPROVEN_DELETION: &str =
+    "the replica stays until the primary shows that it has its writes, or until a copy of it can be kept";
 
 /// What an [`Engine`] is connected to.
 pub struct Ports<S> {
@@ -139,6 +142,7 @@ impl Engine {
                 name,
                 options,
                 tasks,
+                instance: random(),
                 logs,
                 service,
                 peers,
@@ -155,6 +159,7 @@ impl Engine {
         });
 
         positions::report_distrust(&parts.service, "a method");
+        parts.tasks.spawn(kept::report(Arc::clone(&parts.transfers)));
         scrubs::watch_damage(&parts);
         parts.tasks.spawn(survey::run(Arc::clone(&parts)));
         parts.tasks.spawn(upkeep::run(Arc::clone(&parts)));
@@ -205,10 +210,6 @@ impl Engine {
     /// Carries out a supervisor's command.
     pub async fn command(&self, path: &str, command: Command) -> Result<(), Error> {
         let parts = &self.parts;
-        let stored = async |input| {
-            let done = parts.mailbox(path).awaited(input);
-            done.await.map_err(|_| Error::Log(Arc::new(io::Error::other("see the sidecar's log"))))
-        };
         match command {
             Command::CatchUp(route) => parts.call(path, Call::CatchUp(route)).next().await.map(drop),
             Command::Remove(claim) => match parts.call(path, Call::Remove(claim.clone())).next().await {
@@ -218,10 +219,11 @@ impl Engine {
                 {
                     Ok(())
                 }
+                Err(Error::Refused(Refusal::Busy)) => Err(Error::Stalled(UNPROVEN_DELETION.into())),
                 removed => removed.map(drop),
             },
-            Command::Fence(claim) => stored(Input::Fence(claim)).await,
-            Command::Resync => stored(Input::Resync).await,
+            Command::Fence(claim) => self.submit_and_store(path, Input::Fence(claim).into()).await,
+            Command::Resync => self.submit_and_store(path, Input::Resync.into()).await,
             Command::Verify(route) => match parts.service.snapshots.built_in() {
                 Some(service) => scrubs::verify(parts, service, path, route).await,
                 None => parts.compare(path, route, Comparison::Verification).await,
@@ -234,9 +236,20 @@ impl Engine {
         }
     }
 
+    /// An operator has chosen this node's data, whatever it lacks. Returns when that is stored.
+    #[doc(hidden)]
+    pub async fn accept_loss(&self, path: &str, claim: Claim) -> Result<(), Error> {
+        self.submit_and_store(path, protocol::Event::AcceptLoss(claim)).await
+    }
+
+    async fn submit_and_store(&self, path: &str, event: protocol::Event<Payload>) -> Result<(), Error> {
+        let done = self.parts.mailbox(path).awaited(event);
+        done.await.map_err(|_| Error::Log(Arc::new(io::Error::other("see the sidecar's log"))))
+    }
+
     /// Must return before a supervisor reads the generations in [`Epochs`].
     pub async fn before_comparison(&self) {
-        join_all(self.parts.repositories.mailboxes().into_iter().map(|of| of.awaited(Input::Comparison))).await;
+        join_all(self.parts.repositories.mailboxes().into_iter().map(|of| of.awaited(Input::Comparison.into()))).await;
     }
 
     /// Returns when the service has finished its work and the log is synced, so that neither a restart nor a reboot costs a snapshot.

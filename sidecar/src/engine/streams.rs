@@ -1,7 +1,10 @@
 //! Passes the streams of other engines to the parts that serve them.
 
 use crate::{
-    driver::{mailbox::Notice, parts::Parts},
+    driver::{
+        mailbox::{Event, Notice},
+        parts::Parts,
+    },
     payload::encoding::invalid,
     peers::{
         link,
@@ -11,8 +14,9 @@ use crate::{
     snapshot,
 };
 use std::{io, sync::Arc};
+use tokio::sync::oneshot;
 
-pub(super) async fn serve(parts: &Arc<Parts>, hello: Hello, stream: Framed) -> io::Result<()> {
+pub(super) async fn serve(parts: &Arc<Parts>, hello: Hello, mut stream: Framed) -> io::Result<()> {
     match hello {
         Hello::Messages { from, .. } => {
             let deliver = |path: &str, message, standing| parts.mailbox(path).message(from.clone(), message, standing);
@@ -26,6 +30,12 @@ pub(super) async fn serve(parts: &Arc<Parts>, hello: Hello, stream: Framed) -> i
                 }
             };
             snapshot::serve(&parts.transfers, &from, &path, pause_writes, stream).await
+        }
+        Hello::Survivor { path, repository } => {
+            let (told, survivor) = oneshot::channel();
+            parts.mailbox(&path).post(Event::Describe(repository, told));
+            stream.write(&survivor.await.ok()).await?;
+            stream.shutdown().await
         }
         Hello::Crashes(notice) => {
             parts.service.quarantine.receive(notice, parts.now()).await;

@@ -3,7 +3,7 @@
 use super::size;
 use crate::{
     payload::{Comparison, Payload, purpose},
-    protocol::{Entry, Extent, History, Position, Purpose},
+    protocol::{Entry, Extent, History, Position, Provenance, Purpose},
 };
 use quorate::rules::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,12 @@ pub(crate) struct Head {
     /// For [`Context::confirmed`](crate::protocol::Context::confirmed).
     #[serde(default)]
     pub(crate) confirmed: Option<Position>,
+    /// For [`Context::acknowledged`](crate::protocol::Context::acknowledged).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) acknowledged: Option<Position>,
+    /// It is stored with the `Durable`, which changes less often. A release without it drops it there, so it is never outdated.
+    #[serde(skip)]
+    pub(crate) provenance: Option<Box<Provenance>>,
     /// For [`Applied::logged`](crate::protocol::Applied::logged).
     #[serde(default)]
     pub(crate) last_write: Option<Position>,
@@ -101,6 +107,7 @@ impl Head {
             log,
             history: start.map(History::new),
             left_over: self.data_position().filter(|_| start.is_none()),
+            provenance: self.provenance.take(),
             replaced,
             extent,
             changed,

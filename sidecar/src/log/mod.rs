@@ -4,7 +4,7 @@
 //! | key | value |
 //! |---|---|
 //! | `clock`, `format` | the time of the last sweep; the version of this table |
-//! | `d` path | [`Durable`], with the continuity of the run that stored it |
+//! | `d` path | [`Durable`] and [`Provenance`], with the continuity of the run that stored it |
 //! | `start`, `tally` | the last [run](recovery::Run); the [tally](records::Tally) of all commits |
 //! | `h` path | [`Head`] |
 //! | `e` log, index | an entry, with the time at which it was logged and the size of all entries before it |
@@ -55,12 +55,13 @@ use crate::{
         disk::Disk,
         payloads, payloads_mut, purpose,
     },
-    protocol::{Durable, Entry, Position, Purpose, RequestId, Stored},
+    protocol::{Durable, Entry, Position, Provenance, Purpose, RequestId, Stored},
 };
 use damage::Quarantine;
 use quorate::rules::time::Timestamp;
 use records::{Batch, Fault, decode_value};
 use recovery::{Directory, OpenLog};
+use serde::{Deserialize, Serialize};
 use std::{
     fs, io,
     ops::Range,
@@ -87,6 +88,14 @@ const SEARCHED_MAX: usize = 1_000;
 
 /// An entry with the time at which it was logged, and the size of all entries before it.
 type StoredEntry = (u64, u64, Entry<Payload>);
+
+#[derive(Serialize, Deserialize)]
+struct DurableRecord {
+    #[serde(flatten)]
+    durable: Durable,
+    #[serde(default)]
+    provenance: Option<Box<Provenance>>,
+}
 
 /// An entry that is missing or damaged, or whose body is.
 #[derive(Debug)]
@@ -282,8 +291,11 @@ impl Store {
         let records = self.records()?;
         let mut head = self.head(path)?;
         head.has_intent |= records.witness.get().is_some_and(|witness| witness.has(path, &head));
-        let (durable, has_rebooted) = match records.get::<(Durable, String)>(&key(b'd', &[path.as_bytes()]))? {
-            Some((durable, continuity)) => (durable, continuity != records.run.continuity),
+        let (durable, has_rebooted) = match records.get::<(DurableRecord, String)>(&key(b'd', &[path.as_bytes()]))? {
+            Some((DurableRecord { durable, provenance }, continuity)) => {
+                head.provenance = provenance;
+                (durable, continuity != records.run.continuity)
+            }
             None => (Durable::default(), false),
         };
         let stored = Stored { durable, history: head.history.clone(), has_intent: head.has_intent, has_rebooted };
@@ -293,7 +305,8 @@ impl Store {
     /// The journal keeps its order, so the log is on disk if this record is. Does not block.
     pub(crate) fn durable_change(&self, path: &str, head: &Head, durable: &Durable) -> io::Result<Change> {
         let mut batch = Batch::default();
-        batch.insert(key(b'd', &[path.as_bytes()]), &(durable, &self.records()?.run.continuity))?;
+        let record = DurableRecord { durable: durable.clone(), provenance: head.provenance.clone() };
+        batch.insert(key(b'd', &[path.as_bytes()]), &(record, &self.records()?.run.continuity))?;
         Ok(Change { needs_sync: true, ..Change::with_head(batch, path, head)? })
     }
 

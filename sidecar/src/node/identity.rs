@@ -108,12 +108,12 @@ impl Identity {
         let files = Files::open(directory);
         let lineage = match files.read_lineage() {
             Ok(Some(lineage)) => lineage,
-            Ok(None) if highest.is_none() => Lineage::of_new_disk(unix_millis()),
+            Ok(None) if highest.is_none() => Lineage::of_new_disk(unix_millis()).into(),
             // A disk from before the upgrade, or a copy of one.
-            Ok(None) => Lineage::default(),
+            Ok(None) => Lineage::default().into(),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 tracing::error!(%error, "the disk may be an outdated copy, so its replicas count as lost");
-                Lineage::forked(unix_millis(), random())
+                Lineage::forked(unix_millis(), random()).into()
             }
             Err(error) => return Err(error),
         };
@@ -144,6 +144,10 @@ impl Identity {
 
     pub(super) fn log(&self) -> EpochLogId {
         self.state().tenancy.log()
+    }
+
+    pub(super) fn continuity(&self) -> Option<u64> {
+        self.state().tenancy.continuity()
     }
 
     pub(super) fn stamps(&self) -> watch::Receiver<Option<Stamp>> {
@@ -343,7 +347,7 @@ impl Identity {
         let (next, _files) = written?;
 
         let mut state = self.state();
-        let stamp = next.stamp();
+        let stamp = next.lineage.stamp();
         if state.tenancy.note_stored(next) {
             tracing::warn!(
                 "another process has run under this name since the disk was copied, so its replicas count as lost"

@@ -2,15 +2,15 @@
 //!
 //! | file | contents | written |
 //! |---|---|---|
-//! | `lineage` | [`Lineage`] | twice a second, in place: one sector is written atomically, and needs no free space |
+//! | `lineage` | [`Stamped`] | twice a second, in place: one sector is written atomically, and needs no free space |
 //! | `cluster` | [`ClusterMemory`] | when it changes |
 //! | `recovery` | [`Seal`] | when `quorate recover` fences and releases the node |
 
+use crate::protocol::tenancy::Stamped;
 use quorate::rules::{
     epoch::Epoch,
     ids::{ClusterId, Storage},
     recovery::Seal,
-    sidecar::Lineage,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
@@ -75,11 +75,11 @@ impl Files {
     }
 
     /// Fails with [`io::ErrorKind::InvalidData`] if the file is damaged.
-    pub(super) fn read_lineage(&self) -> io::Result<Option<Lineage>> {
+    pub(super) fn read_lineage(&self) -> io::Result<Option<Stamped>> {
         read(&self.directory.join(LINEAGE))
     }
 
-    pub(super) fn write_lineage(&mut self, lineage: &Lineage) -> io::Result<()> {
+    pub(super) fn write_lineage(&mut self, lineage: &Stamped) -> io::Result<()> {
         let bytes = encode(lineage)?;
         debug_assert_eq!(bytes.len(), SECTOR);
         if let Some(file) = &self.lineage {

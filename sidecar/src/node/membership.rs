@@ -237,6 +237,10 @@ impl Membership {
 }
 
 impl Epochs for Membership {
+    fn continuity(&self) -> Option<u64> {
+        self.identity.continuity()
+    }
+
     fn repositories(&self) -> BTreeSet<RepositoryId> {
         let mut all = RecordsQuery::default();
         all.limit = usize::MAX;

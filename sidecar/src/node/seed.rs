@@ -75,7 +75,9 @@ async fn serve(node: &Node, mut incoming: Streaming<Bytes>, responses: &Response
     }
     let _reservation = node.seeds.reserve(&path)?;
     let held = holdings::find(node, HoldingsQuery::Logs(vec![path.clone()])).await?;
-    if held.iter().any(|held| held.has_data()) {
+    // An image that has had writes knows that, also after its log was lost.
+    let has_position = node.engine.parts.service.snapshots.position(&path).await.is_ok_and(|stored| !stored.is_empty());
+    if has_position || held.iter().any(|held| held.has_data()) {
         return Err(io::Error::other(format!(
             "it has the files of an earlier repository {path:?}. `quorate repo add` without a directory brings that back, and \
              `quorate repo remove --data` then deletes it"

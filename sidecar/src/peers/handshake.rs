@@ -13,6 +13,7 @@ use crate::{
         checksum::{seal, unseal},
         encoding::{decode, encode, invalid},
     },
+    protocol::{Claim, Survivor},
     reports::findings::Kind,
 };
 use quorate::rules::{ids::Storage, sidecar::Condition};
@@ -62,6 +63,18 @@ pub(crate) async fn open(peers: &Peers, to: &Storage, hello: &Hello) -> io::Resu
     open_unreported(peers, to, hello).await.inspect_err(|error| {
         peers.findings.set("", to, Condition::Failing(format!("{} cannot connect: {error}", peers.name)));
     })
+}
+
+/// Asks a claim's primary what it has. `None`: it is in doubt.
+pub(crate) async fn ask_survivor(peers: &Peers, path: &str, claim: &Claim) -> io::Result<Option<Survivor>> {
+    let primary = claim.primary.as_ref().ok_or(io::ErrorKind::NotFound)?;
+    let mut stream = offer(peers, primary).await?;
+    if stream.version < 4 {
+        return Err(io::Error::other(format!("{primary} runs an earlier release")));
+    }
+    stream.write(&Hello::Survivor { path: path.to_owned(), repository: claim.repository }).await?;
+    stream.flush().await?;
+    timeout(HELLO_WITHIN, stream.read()).await?
 }
 
 /// For a stream that nothing needs yet, so that its failure is no finding.

@@ -5,6 +5,7 @@
 //! | 1 | length, bytes | its bytes | `(path, message)`; `header` alone |
 //! | 2 | length, its complement, bytes, checksum | frames | all fields by name |
 //! | 3 | the same | the same | messages and their entries are [`packed`] |
+//! | 4 | the same | the same | the sender's testimony follows the head of a message |
 //!
 //! The checksum covers the frame's number, so that no frame is lost or repeated unnoticed. [`handshake`](crate::peers::handshake) chooses the version.
 //!
@@ -17,10 +18,10 @@ use crate::{
         encoding::{decode, encode, invalid},
         payloads, payloads_mut,
     },
-    protocol::{Claim, Entry, Message, RequestId, SnapshotHeader, Standing, WINDOW, quarantine::CrashNotice},
+    protocol::{Claim, Entry, Message, RequestId, SnapshotHeader, Standing, Survivor, WINDOW, quarantine::CrashNotice},
 };
 use futures_util::{TryStreamExt as _, future::OptionFuture};
-use quorate::rules::ids::Storage;
+use quorate::rules::ids::{RepositoryId, Storage};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{fmt, io, pin::pin, time::Duration};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufStream};
@@ -47,7 +48,7 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    pub(crate) const OWN: Self = Self { min: 1, max: 3 };
+    pub(crate) const OWN: Self = Self { min: 1, max: 4 };
 
     pub(crate) fn highest_common(self, other: Self) -> Option<u32> {
         Some(self.max.min(other.max)).filter(|version| *version >= self.min.max(other.min))
@@ -80,6 +81,8 @@ pub(crate) enum Hello {
     },
     /// Version 2. The peer closes the stream when it has taken note.
     Crashes(CrashNotice),
+    /// Version 4. The response is an optional [`Survivor`].
+    Survivor { path: String, repository: RepositoryId },
     /// The response is a snapshot.
     Export {
         from: Storage,
@@ -101,7 +104,7 @@ pub(crate) struct MessageHead {
 }
 
 /// Begins a snapshot. A new field needs `#[serde(default)]`; peers of version 1 neither get nor send it.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     pub(crate) header: SnapshotHeader,
     /// Of the data.
@@ -116,6 +119,9 @@ pub(crate) struct SnapshotHead {
     /// Whether the source waits for the receiver's inventory after the request table. Only a built-in service does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_delta: bool,
+    /// What the source says of its data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) survivor: Option<Survivor>,
 }
 
 /// In place of a snapshot's head, or of a chunk.
@@ -210,7 +216,8 @@ impl Framed {
         let frame = match self.version {
             1 => encode(&(&head.path, &head.message)),
             2 => encode(head),
-            _ => packed::encode(head, head.path.len()),
+            3 => packed::encode(head, head.path.len()),
+            _ => packed::encode(&(head, head.standing.and_then(|standing| standing.testimony)), head.path.len()),
         };
         self.write_bytes(&frame?).await
     }
@@ -230,7 +237,11 @@ impl Framed {
         let head = match self.version {
             1 => decode(&frame).map(|(path, message)| MessageHead { path, message, standing: None })?,
             2 => decode(&frame)?,
-            _ => packed::decode(&frame)?,
+            3 => packed::decode(&frame)?,
+            _ => {
+                let (head, testimony): (MessageHead, _) = packed::decode(&frame)?;
+                MessageHead { standing: head.standing.map(|standing| standing.with(testimony)), ..head }
+            }
         };
         let mut count = 0;
         head.message.clone().map(|of_message| count = of_message);
@@ -262,6 +273,7 @@ impl Framed {
                 digest_varies: false,
                 replaces_writes: false,
                 is_delta: false,
+                survivor: None,
             })
         } else {
             decode(&self.read_snapshot_frame().await?.ok_or_else(|| invalid("a snapshot has no head"))?)

@@ -50,29 +50,34 @@ struct Waiter<B> {
 
 /// An acknowledgement in the database, from the request until the members have stored the reply.
 struct Change {
+    /// Of the request. A reply with another one is ignored.
     id: u64,
     /// What all replicas named in the request had confirmed.
     covers: Mark,
-    /// The reply may be older than their records in the database.
+    /// The replicas that have joined since the request. The reply may be older than their records in the database.
     joined: BTreeSet<Storage>,
+    /// The new generation and in-sync set. `None`: the database has not responded yet.
     reply: Option<(Generation, Members)>,
+    /// When the change counts as failed.
     until: Timestamp,
 }
 
 pub(super) struct Confirmation<B> {
-    /// `None`: unknown.
+    /// A superset of the database's in-sync set. `None`: unknown, until the first change of this run.
     pub(super) members: Option<Members>,
-    /// The current round.
+    /// The current round. It only grows.
     pub(super) round: u64,
-    /// The highest index that was confirmed.
+    /// The highest index that was confirmed. It only grows.
     pub(super) confirmed: Option<u64>,
-    /// In the order of their marks.
+    /// What waits for a confirmation, in the order of the marks.
     waiters: VecDeque<Waiter<B>>,
     /// When replicas that are as fast as the primary will have applied all entries.
     expected: Timestamp,
+    /// The change of the in-sync set that is in progress.
     change: Option<Change>,
     /// After a failed change: the round that shows which replicas are still there, and how long to wait for it.
     roll_call: (u64, Timestamp),
+    /// The pause after the next failed change, and the end of the present one.
     retry: Backoff,
     retry_at: Timestamp,
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants: the extent only grows until the doubt ends; a doubt ends by the service's position only when the log has reached it.
 
-use super::{Applied, Evidence, Executed, Execution, History, Position};
+use super::{Applied, Evidence, Executed, Execution, History, Position, Testimony};
 use serde::{Deserialize, Serialize};
 
 /// The digest of a write that the primary has applied without learning its response. Any success on a replica matches it.
@@ -29,8 +29,18 @@ pub struct Standing {
     /// A position that every in-sync replica has had. One that is not there now has an older disk.
     #[serde(default)]
     pub confirmed: Option<Position>,
+    /// `None` unless it has a log and is in doubt.
     #[serde(default)]
     pub(super) doubt: Option<Doubted>,
+    /// `None` from a peer before version 4, whose format has no room for it.
+    #[serde(skip)]
+    pub testimony: Option<Testimony>,
+}
+
+impl Standing {
+    pub(crate) fn with(self, testimony: Option<Testimony>) -> Self {
+        Self { testimony, ..self }
+    }
 }
 
 /// The details of [`State::Doubtful`](super::State::Doubtful).
@@ -99,10 +109,11 @@ impl Applied {
         self.logged.is_some() && self.stored == self.logged
     }
 
-    /// Whether the service lacks a write for which it has reported success.
-    pub(crate) fn shows_loss(self) -> bool {
-        let both = self.stored.zip(self.logged);
-        both.is_some_and(|(stored, logged)| (stored.epoch, stored.index) < (logged.epoch, logged.index))
+    /// The service's position, if that is before a write for which it has reported success.
+    #[must_use]
+    pub fn loss(self) -> Option<Position> {
+        let logged = self.logged?;
+        self.stored.filter(|stored| (stored.epoch, stored.index) < (logged.epoch, logged.index))
     }
 }
 
@@ -139,7 +150,11 @@ mod tests {
             ("the service is not durable", at(3, 1), at(4, 1), None, true),
         ] {
             let applied = Applied { stored, logged };
-            assert_eq!((applied.position(at(5, 1).unwrap()), applied.shows_loss()), (position, shows_loss), "{what}");
+            assert_eq!(
+                (applied.position(at(5, 1).unwrap()), applied.loss().is_some()),
+                (position, shows_loss),
+                "{what}"
+            );
         }
     }
 }

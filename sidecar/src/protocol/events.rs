@@ -2,7 +2,10 @@
 //!
 //! It implements no rule. Invariant: actions are carried out in their order.
 
-use super::{Effect, Entry, Extent, Input, Logged, Message, Position, Standing};
+use super::{
+    Claim, Effect, Entry, Extent, Input, Kept, Logged, Message, Obstacle, Position, Provenance, Risk, SnapshotHeader,
+    Standing, Survivor,
+};
 use quorate::rules::{ids::Storage, time::Timestamp};
 use std::time::Duration;
 
@@ -29,6 +32,14 @@ pub struct Context<B> {
     pub confirmed: Option<Position>,
     /// Whether the node has ever lost a log, so that a replica without one may have had one.
     pub has_lost_log: bool,
+    /// The last [`Action::SetProvenance`] that was persisted. `None`: a release without it has persisted last, or none has.
+    pub provenance: Option<Provenance>,
+    /// As [`Applied::logged`].
+    pub last_write: Option<Position>,
+    /// [`Testimony::acknowledged`](super::Testimony::acknowledged) as of the last entry in the log.
+    pub acknowledged: Option<Position>,
+    /// Whether the service stores the position of every write, and neither serves nor exports damaged data.
+    pub is_built_in: bool,
     /// Classifies a request.
     pub purpose: fn(&B) -> Purpose,
 }
@@ -37,7 +48,16 @@ impl<B> Context<B> {
     /// That of a new node.
     #[must_use]
     pub fn new(purpose: fn(&B) -> Purpose) -> Self {
-        Self { extent: None, confirmed: None, has_lost_log: false, purpose }
+        Self {
+            extent: None,
+            confirmed: None,
+            has_lost_log: false,
+            provenance: None,
+            last_write: None,
+            acknowledged: None,
+            is_built_in: false,
+            purpose,
+        }
     }
 }
 
@@ -45,7 +65,7 @@ impl<B> Context<B> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<B> {
-    /// Any of those.
+    /// An event of version 1.
     Input(Input<B>),
     /// [`Input::Message`] from a peer that sends its standing.
     Message(Storage, Message<Vec<Entry<B>>>, Standing),
@@ -55,6 +75,18 @@ pub enum Event<B> {
     Inspected(Option<Applied>),
     /// The result of [`Effect::Import`]: the service has reported success, but its digest is not that of the snapshot.
     ImportDiffers,
+    /// [`Input::Snapshot`], with what the primary says of its data.
+    Snapshot(u64, SnapshotHeader, Box<Survivor>),
+    /// The result of [`Action::AskSurvivor`] with this ticket. `None`: the primary cannot be reached, or is in doubt.
+    Survivor(u64, Option<Box<Survivor>>),
+    /// The result of [`Action::Digest`]. `None`: the service has none, or is too slow.
+    Digest(Option<u64>),
+    /// The result of [`Action::Keep`].
+    Kept(Kept),
+    /// The service has come back at this position, which is before a write that it has applied.
+    LostWrites(Position),
+    /// An operator has chosen this replica's data, whatever it lacks. The claim is the election that followed.
+    AcceptLoss(Claim),
 }
 
 impl<B> From<Input<B>> for Event<B> {
@@ -95,14 +127,24 @@ pub struct Applied {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Action<B> {
-    /// Any of those.
+    /// An action of version 1.
     Effect(Effect<B>),
     /// Store this with the next [`Effect::Persist`], in one step.
     SetExtent(Option<Extent>),
     /// Wait until no earlier call can still change the data, and then ask the service for its position.
     Inspect,
-    /// Tell operators that this replica has confirmed entries which the primary lacks. After a power cut they may have changed no data.
-    ReportLoss(Storage),
+    /// Store this with the next [`Effect::Persist`], in one step.
+    SetProvenance(Box<Provenance>),
+    /// Ask the service for the digest of the data.
+    Digest,
+    /// Ask this claim's primary for its [`Replica::survivor`](super::Replica::survivor), under this ticket.
+    AskSurvivor(u64, Claim),
+    /// Keep an export of the data and tell operators, before the import or the deletion with this ticket.
+    Keep(u64, Risk),
+    /// Tell operators that this replica has an acknowledged write which the primary lacks.
+    ReportLoss(Storage, Position),
+    /// Tell operators what a takeover waits for.
+    ReportObstacle(Obstacle),
     /// Tell operators. Nothing depends on it.
     Log(Transition),
 }

@@ -4,11 +4,12 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `replica` | the fence, and the role that follows from it |
+//! | `replica`, `queries` | the fence, and the role that follows from it; what a driver reads between steps |
 //! | `local` | this node's log and service |
 //! | `backup` | follows a primary: replay, join, import |
+//! | `replacement`, `provenance` | whether data may be replaced or deleted; what is proven of it |
 //! | `doubt` | how far a doubt goes, and what ends it without a snapshot |
-//! | `takeover`, `source` | what a new or restarted primary does before it serves; whose data it goes on with |
+//! | `takeover`, `source`, `ranking` | what a new or restarted primary does before it serves; whose data it goes on with |
 //! | `primary` | executes calls |
 //! | `peer` | replicates the log to one replica |
 //! | `pace` | slows the primary down for a replica that would never catch up |
@@ -36,7 +37,11 @@ mod pace;
 mod peer;
 mod position;
 mod primary;
+mod provenance;
 pub(crate) mod quarantine;
+mod queries;
+mod ranking;
+mod replacement;
 mod replica;
 mod requests;
 mod source;
@@ -51,9 +56,12 @@ pub use io::{Call, CallId, Durable, Effect, Executed, Input, Output, Refusal, Sn
 pub use messages::{Dissent, Entry, Kind, Logged, Message, Round, Status};
 pub use peer::Lag;
 pub use position::History;
+pub use provenance::{Provenance, Testimony};
 pub use quorate::rules::sidecar::{Claim, Doubt, Position, Reply, Request, RequestKind, Route, State};
+pub use replacement::{Kept, Risk, Survivor};
 pub use replica::{Replica, Suspended};
 pub use requests::{REQUEST_TTL, RequestId, Retry, TRANSIT_MAX};
+pub use source::Obstacle;
 pub(crate) use waiting::{Awaited, Wait};
 
 use std::time::Duration;

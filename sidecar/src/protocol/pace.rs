@@ -21,7 +21,9 @@ struct Sample {
 
 #[derive(Default)]
 pub(super) struct Pace {
+    /// The indexes at the last comparison. `None`: no replica asks to join.
     sample: Option<Sample>,
+    /// Whether rests let the replica gain, by that comparison.
     yields: bool,
     /// Since when writes have waited without a break. During a rest it is in the future.
     busy_since: Option<Timestamp>,

@@ -3,7 +3,7 @@
 //! Rules 2, 9 and 11. Invariants: what a replica has confirmed never goes back; only a certain position in the primary's log confirms
 //! anything; at most [`WINDOW`] entries are sent beyond those that it is believed to have applied.
 
-use super::{Dissent, History, Kind, Position, Round, State, Status, WINDOW, doubt::Doubted, io::Step};
+use super::{Dissent, History, Kind, Position, Round, Standing, State, Status, WINDOW, io::Step};
 use quorate::rules::{backoff::Backoff, epoch::Generation, time::Timestamp};
 use std::{ops::Range, time::Duration};
 
@@ -19,6 +19,8 @@ const STEADY_AFTER: Duration = Duration::from_secs(60);
 const VOTE_WITHIN: Duration = Duration::from_secs(30);
 /// How long a replica has for the replay after its import, before the size limit of the log applies again.
 const REPLAY_WITHIN: Duration = Duration::from_secs(3_600);
+/// The pause after which a replica is told that the last write is confirmed. It then stores that with the sync of its log.
+const INFORM_AFTER: Duration = Duration::from_millis(500);
 /// The silence after which a replica is left alone, unless a call waits for it.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
@@ -56,6 +58,8 @@ pub(super) struct Wanted {
     pub(super) record: Option<Generation>,
     /// Whether a call waits for replicas.
     pub(super) is_urgent: bool,
+    /// `None` in version 1.
+    pub(super) known: Option<Known>,
 }
 
 /// A replica keeps up if it reaches this index in the time that a member would get.
@@ -65,34 +69,53 @@ pub(super) struct Trial {
     pub(super) due: Timestamp,
 }
 
+/// What a replica learns of the primary's [`Provenance`](super::Provenance) from any message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Known {
+    pub(super) acknowledged: Option<Position>,
+    pub(super) is_unproven: bool,
+}
+
 pub(super) struct Peer {
-    /// What it has confirmed to this run.
+    /// What it has confirmed to this run. It never goes back, and is never after the primary's head.
     pub(super) confirmed: Option<Mark>,
+    /// Its report of the latest round. `None`: it has not responded to this run.
     pub(super) status: Option<Status>,
     /// What has come with that status.
-    doubt: Option<Doubted>,
+    standing: Standing,
     /// When the last message came. `None` after the connection was lost.
     heard_at: Option<Timestamp>,
-    /// The last entry that it is believed to have applied, and the last one that was sent.
+
+    /// The last entry that it is believed to have applied. The log after it is pinned.
     applied: u64,
+    /// The last entry that was sent. It goes back when the replica reports a gap.
     sent: u64,
+    /// The round, the generation and the provenance in the last message, and its time.
     sent_round: Option<u64>,
     sent_record: Option<Generation>,
-    /// Gaps reported for earlier rounds are being filled already.
+    sent_known: Option<Known>,
+    sent_at: Timestamp,
+    /// The round in which `sent` last went back. Gaps reported for earlier rounds are being filled already.
     rewound_in: u64,
+    /// The pause between messages without news, and when the next is due. Progress resets it.
     probe: Backoff,
     probe_at: Timestamp,
+
+    /// The pause between orders to import, and when the next may leave.
     import: Backoff,
     import_at: Timestamp,
+    /// Since when it cannot reach the head by replaying. Meaningless while it can.
     stuck_since: Timestamp,
     /// When it was last known to import, unless it has caught up since.
     importing_at: Option<Timestamp>,
-    /// With the ticket under which it asks to join.
+
+    /// The ticket under which it asks to join, and what it must reach for that.
     trial: Option<(u64, Trial)>,
     /// Whether it has asked to join since its last status, which may be from before it lost its log.
     is_asking: bool,
     /// The primary's head when it began to ask.
     returned_at: Option<u64>,
+    /// The pause after its next drop, and the end of the present one. The write quorum's need overrides it.
     rejoin: Backoff,
     rejoin_at: Timestamp,
 }
@@ -103,12 +126,14 @@ impl Peer {
         Self {
             confirmed: None,
             status: None,
-            doubt: None,
+            standing: Standing::default(),
             heard_at: Some(now),
             applied: head,
             sent: head,
             sent_round: None,
             sent_record: None,
+            sent_known: None,
+            sent_at: now,
             rewound_in: 0,
             probe: PROBE,
             probe_at: now,
@@ -129,14 +154,14 @@ impl Peer {
     }
 
     /// Whether it cannot reach the head by replaying.
-    fn needs_import(&self, history: &History) -> bool {
+    pub(super) fn needs_import(&self, history: &History) -> bool {
         self.status.is_some_and(|status| status.state.position().is_none_or(|position| !history.contains(position)))
             && self.refills_from(history).is_none()
     }
 
     /// The end of its log, if it is in doubt only until it has logged what its service has applied.
     fn refills_from(&self, history: &History) -> Option<Position> {
-        self.doubt.filter(|doubt| doubt.can_refill_from(history)).map(|doubt| doubt.log_head)
+        self.standing.doubt.filter(|doubt| doubt.can_refill_from(history)).map(|doubt| doubt.log_head)
     }
 
     /// Whether it may confirm in time. A blank replica may, because new repositories are small.
@@ -164,6 +189,12 @@ impl Peer {
 
     pub(super) fn dissent(&self) -> Option<Dissent> {
         self.status?.dissent
+    }
+
+    /// The index of the entry for which it has had another result.
+    pub(super) fn disputed(&self) -> Option<u64> {
+        let doubt = self.standing.doubt.filter(|_| self.standing.testimony.is_some_and(|own| own.is_disputing))?;
+        Some(self.dissent().map_or(doubt.log_head.index + 1, |dissent| dissent.position.index))
     }
 
     /// Its response, if this primary had the same against an earlier one.
@@ -196,7 +227,7 @@ impl Peer {
         now: Timestamp,
         history: &History,
         status: Status,
-        doubt: Option<Doubted>,
+        standing: Standing,
         round: &mut u64,
     ) {
         self.heard_at = Some(now);
@@ -205,7 +236,7 @@ impl Peer {
         }
         let was_stuck = self.needs_import(history) || self.status.is_some_and(|known| known.is_importing);
         self.status = Some(status);
-        self.doubt = doubt;
+        self.standing = standing;
         self.is_asking = false;
         if status.is_importing {
             self.importing_at = Some(now);
@@ -244,20 +275,23 @@ impl Peer {
         history: &History,
         wanted: &Wanted,
     ) -> Option<Kind<Range<u64>>> {
-        let Wanted { round, record, is_urgent } = *wanted;
+        let Wanted { round, record, is_urgent, known } = *wanted;
         let (head, after) = (history.head().index, self.sent.max(history.start().index));
         let can_replay = !self.needs_import(history) && self.status.is_none_or(|status| !status.is_importing);
         let last = if can_replay { head.min(self.applied + WINDOW).max(after) } else { after };
         let is_behind = !can_replay || self.applied < head || self.trial.is_some() || self.is_asking;
         let is_watched = is_urgent || (is_behind && self.is_responsive(step.now));
         let has_news = last > after || (is_urgent && self.sent_round < Some(round.number)) || record > self.sent_record;
-        if has_news {
+        let is_uninformed = known != self.sent_known && self.is_responsive(step.now);
+        if has_news || (is_uninformed && step.has_reached(self.sent_at.after(INFORM_AFTER))) {
             self.probe_at = step.now.after(self.probe.next());
             step.wake_at(self.probe_at);
         } else if !is_watched || !step.repeats(&mut self.probe_at, || self.probe.pause()) {
             return None;
         }
         (self.sent, self.sent_round, self.sent_record) = (last, Some(round.number), record);
+        self.sent_known = known;
+        self.sent_at = step.now;
         Some(Kind::Append { round, after, entries: after + 1..last + 1, record })
     }
 
@@ -271,7 +305,7 @@ impl Peer {
         let status = self.status.filter(|status| !status.is_importing)?;
         let is_wanted = self.needs_import(history)
             && self.upheld(history).is_none()
-            && self.doubt.is_none_or(|doubt| !doubt.inspection.is_pending())
+            && self.standing.doubt.is_none_or(|doubt| !doubt.inspection.is_pending())
             && self.is_responsive(step.now)
             && (!is_vote_open || step.has_reached(self.stuck_since.after(VOTE_WITHIN)));
         (is_wanted && step.repeats(&mut self.import_at, || self.import.pause())).then_some(status.state)

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The positions of a log, in the space of one position for each run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
+    /// The position before the first entry.
     start: Position,
     /// The last position of each run after `start`.
     ends: Vec<Position>,
@@ -36,6 +37,11 @@ impl History {
     #[must_use]
     pub fn head(&self) -> Position {
         self.ends.last().copied().unwrap_or(self.start)
+    }
+
+    /// The start, and the last position of each run.
+    pub(super) fn run_ends(&self) -> impl Iterator<Item = Position> {
+        std::iter::once(self.start).chain(self.ends.iter().copied())
     }
 
     pub(super) fn contains(&self, position: Position) -> bool {

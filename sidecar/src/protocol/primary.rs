@@ -4,13 +4,13 @@
 //! confirmed; at most 64 are unconfirmed.
 
 use super::{
-    Action, CallId, Doubt, Effect, Entry, Executed, Extent, Kind, Logged, Message, Position, Refusal, Request,
+    Action, CallId, Doubt, Effect, Entry, Executed, Extent, History, Kind, Logged, Message, Position, Refusal, Request,
     RequestKind, Round, Route, SnapshotHeader, Standing, Status, Suspended, Transition, Write,
     confirmation::{Confirmation, Held, Peers},
     io::Step,
     local::{Local, Task},
     pace::Pace,
-    peer::{Lag, Mark, Peer, Trial, Wanted},
+    peer::{Known, Lag, Mark, Peer, Trial, Wanted},
 };
 use quorate::rules::{ids::Storage, time::Timestamp};
 use std::{
@@ -56,9 +56,12 @@ impl<B> Queue<B> {
 }
 
 pub(super) struct Primary<B> {
+    /// The latest route of the election. Its claim is the fence, and names this node.
     pub(super) route: Route,
     pub(super) confirmation: Confirmation<B>,
+    /// The random number in its positions and rounds. It writes no index twice under it.
     run: u64,
+    /// Exactly the other hosts of the route.
     peers: Peers,
     pace: Pace,
     /// The reads in progress, each with the round that began after its arrival.
@@ -176,16 +179,12 @@ impl<B: Clone> Primary<B> {
     ) {
         let peer = self.peers.get_mut(from).filter(|_| status.round.run == self.run);
         let Some((peer, history)) = peer.zip(local.certain()) else { return };
-        peer.receive(
-            step.now,
-            history,
-            status,
-            standing.and_then(|standing| standing.doubt),
-            &mut self.confirmation.round,
-        );
+        peer.receive(step.now, history, status, standing.unwrap_or_default(), &mut self.confirmation.round);
         let is_lost = |confirmed: Position| confirmed > history.start() && !history.contains(confirmed);
-        if standing.and_then(|standing| standing.confirmed).is_some_and(is_lost) {
-            step.act(Action::ReportLoss(from.clone()));
+        let acknowledged =
+            standing.and_then(|theirs| theirs.testimony.map_or(theirs.confirmed, |told| told.acknowledged));
+        if let Some(write) = acknowledged.filter(|write| is_lost(*write)) {
+            step.act(Action::ReportLoss(from.clone(), write));
         }
         // Only this node writes under its epoch, so its disk has gone back in time.
         let is_forgotten = |theirs: Position| {
@@ -243,9 +242,28 @@ impl<B: Clone> Primary<B> {
         }
         self.confirmation.advance(step, local, &self.route, &mut self.peers);
         let confirmed = self.confirmation.confirmed.and_then(|index| local.certain()?.at(index));
-        local.confirmed = local.confirmed.max(confirmed);
+        local.confirm(step, confirmed);
+        let is_reconciled = (local.provenance.is_unproven || local.is_unverified) && self.are_all_in_sync(local);
+        local.is_unverified &= !is_reconciled;
+        local.note_checked(step, local.provenance.is_unproven && !is_reconciled);
         self.begin_calls(step, local, queue, head);
         self.replicate(step, local);
+    }
+
+    /// Whether no host is left that could have other writes than this primary.
+    fn are_all_in_sync(&self, local: &Local<B>) -> bool {
+        let is_equal = |peer: &Peer| {
+            peer.confirmed.is_some() && local.certain().is_some_and(|history| !peer.needs_import(history))
+        };
+        self.peers.iter().all(|(name, peer)| self.confirmation.is_member(name) && is_equal(peer))
+    }
+
+    /// Whether a replica has had another result of an entry, and none has had this primary's.
+    fn is_disputed(&self, history: &History) -> bool {
+        let is_seconded = |index| {
+            self.peers.values().any(|peer| peer.has(Mark { index, round: 0 }) || peer.upheld(history).is_some())
+        };
+        self.peers.values().filter_map(Peer::disputed).any(|index| !is_seconded(index))
     }
 
     pub(super) fn assert_invariants(&self, local: &Local<B>) {
@@ -274,6 +292,9 @@ impl<B: Clone> Primary<B> {
         let joining = self.peers.values().filter_map(|peer| peer.joining(step.now)).max();
         let may_write = self.pace.admits(step, !queue.writes.is_empty(), head.index, joining);
         if let Some((call, replica)) = queue.exports.pop_front() {
+            if local.certain().is_some_and(|history| self.is_disputed(history)) {
+                local.note_checked(step, true);
+            }
             self.peers.get_mut(&replica).into_iter().for_each(|peer| peer.exported(head));
             let requests_for = step.now.since(local.durable.requests_since);
             step.emit(Effect::Export(call, SnapshotHeader { position: head, requests_for }));
@@ -290,6 +311,10 @@ impl<B: Clone> Primary<B> {
     fn replicate(&mut self, step: &mut Step<B>, local: &Local<B>) {
         let (Some(history), claim) = (local.certain(), &self.route.claim) else { return };
         let round = self.round();
+        let known = local.is_inspected.then_some(Known {
+            acknowledged: local.provenance.acknowledged,
+            is_unproven: local.provenance.is_unproven,
+        });
         let dissents =
             self.peers.values().filter_map(Peer::dissent).filter(|dissent| history.contains(dissent.position));
         let is_vote_open = dissents.map(|dissent| dissent.position.index).min().is_some_and(|index| {
@@ -300,8 +325,12 @@ impl<B: Clone> Primary<B> {
         let members = self.peers.iter().filter(|(name, peer)| self.confirmation.is_member(name) && peer.is_connected());
         let has_quorum = members.count() + 1 >= self.route.copies && !self.confirmation.is_overdue(step.now);
         for (name, peer) in &mut self.peers {
-            let wanted =
-                Wanted { round, record: self.confirmation.record(name), is_urgent: self.confirmation.is_waiting() };
+            let wanted = Wanted {
+                round,
+                record: self.confirmation.record(name),
+                is_urgent: self.confirmation.is_waiting(),
+                known,
+            };
             if let Some(append) = peer.append(step, history, &wanted) {
                 let message = Message { claim: claim.clone(), kind: append };
                 let is_throttled = has_quorum && !self.confirmation.is_member(name) && peer.has_backlog();

@@ -4,8 +4,8 @@
 //! `primary`.
 
 use super::{
-    Action, Actions, Call, CallId, Claim, Context, Doubt, Effect, Entry, Event, Execution, Extent, GRACE, Input, Kind,
-    Lag, Message, Output, Refusal, Reply, Request, RequestKind, Round, Route, Standing, State, Stored, Transition,
+    Action, Actions, Call, CallId, Claim, Context, Doubt, Effect, Entry, Event, Extent, GRACE, Input, Kind, Message,
+    Output, Refusal, Reply, Request, RequestKind, Round, Route, Standing, Stored, Survivor, Transition,
     backup::Backup,
     confirmation::Members,
     io::Step,
@@ -32,8 +32,11 @@ const BEFORE_ALL: (Era, FactsVersion) = (Era(i64::MIN), FactsVersion(i64::MIN));
 /// One repository on one node.
 pub struct Replica<B> {
     pub(super) local: Local<B>,
+    /// What it does under the election in its fence.
     pub(super) role: Role<B>,
+    /// The calls of that election which have not begun. Empty unless it names this node.
     pub(super) queue: Queue<B>,
+    /// The last call, or request to join, that it has got as primary.
     called_at: Timestamp,
     /// While it is isolated: when it tells a supervisor.
     complain_at: Option<Timestamp>,
@@ -82,67 +85,10 @@ impl<B: Clone> Replica<B> {
         }
     }
 
-    /// What goes with each message of the last step.
-    #[must_use]
-    pub fn standing(&self) -> Standing {
-        self.local.standing()
-    }
-
-    /// What the last [`Effect::Execute`] is for, until its result.
-    #[must_use]
-    pub fn execution(&self) -> Option<Execution> {
-        self.local.execution()
-    }
-
-    /// What this replica has.
-    #[must_use]
-    pub fn state(&self) -> State {
-        self.local.state()
-    }
-
-    /// Whether the driver may drop it, provided that the last [`Output::wake`] was `None`.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        let is_idle = match &self.role {
-            Role::Backup(backup) => backup.is_idle(),
-            Role::Takeover(_) => false,
-            Role::Primary(primary) => !primary.has_calls() && !primary.confirmation.is_waiting(),
-            Role::Suspended(_) => true,
-        };
-        is_idle && !self.local.is_busy() && self.local.is_still() && self.queue.len() == 0
-    }
-
-    /// Whether the machine can reboot without making it uncertain.
-    #[must_use]
-    pub fn is_at_rest(&self) -> bool {
-        !self.local.is_busy() && !self.local.durable.is_unsynced
-    }
-
-    /// The replicas that this primary knows to be out of sync. `None`: it has no news of them.
-    #[must_use]
-    pub fn lags(&self) -> Option<Vec<(Storage, Lag)>> {
-        match &self.role {
-            Role::Primary(primary) => primary.lags(),
-            Role::Backup(_) => Some(Vec::new()),
-            Role::Takeover(_) | Role::Suspended(_) => None,
-        }
-    }
-
-    /// The index after which replicas need the log, because they import a snapshot or have just done so.
-    pub(crate) fn snapshot_pin(&self, now: Timestamp) -> Option<u64> {
-        if let Role::Primary(primary) = &self.role { primary.snapshot_pin(now, &self.local) } else { None }
-    }
-
-    /// What to keep of an idle replica.
-    #[must_use]
-    pub fn suspend(&self) -> Option<Suspended> {
-        match &self.role {
-            Role::Primary(primary) => {
-                Some(Suspended { members: primary.confirmation.members.clone()?, round: primary.round() })
-            }
-            Role::Suspended(suspended) => Some(suspended.clone()),
-            Role::Backup(_) | Role::Takeover(_) => None,
-        }
+    /// Names the time during which the node's disk has not gone back. The number stays the same across a restart only if a supervisor
+    /// remembers the disk.
+    pub fn set_continuity(&mut self, continuity: u64) {
+        self.local.continuity = continuity;
     }
 
     /// `now` must not go back within a process, and must never run faster than time does, not even from one process to the next:
@@ -165,6 +111,30 @@ impl<B: Clone> Replica<B> {
                 }
             }
             Event::Inspected(applied) => self.local.inspected(&mut step, applied),
+            Event::Snapshot(ticket, header, survivor) => {
+                if let Role::Backup(backup) = &mut self.role {
+                    backup.snapshot(ticket, Some((header, survivor)));
+                }
+            }
+            Event::Survivor(ticket, survivor) => {
+                if let Role::Backup(backup) = &mut self.role {
+                    backup.survivor(&mut step, ticket, survivor);
+                }
+            }
+            Event::Kept(kept) => {
+                if let (Some((ticket, may_go)), Role::Backup(backup)) =
+                    (self.local.kept(&mut step, kept), &mut self.role)
+                {
+                    backup.kept(&mut step, ticket, may_go);
+                }
+            }
+            Event::Digest(digest) => self.local.digested(digest),
+            Event::LostWrites(data_end) => self.local.lost_writes(&mut step, data_end),
+            Event::AcceptLoss(claim) => {
+                if self.admits(&mut step, &claim) && self.leads(&claim) {
+                    self.local.accept_loss(&mut step, &claim);
+                }
+            }
             Event::ImportDiffers => {
                 self.local.doubt(&mut step, Doubt::Diverged, Extent::Data);
                 self.local.imported(&mut step, false);
@@ -238,15 +208,13 @@ impl<B: Clone> Replica<B> {
                     backup.removed(step, has_succeeded);
                 }
             }
-            (Input::Resync, _) => {
-                local.durable.dissent = None;
-                local.doubt(step, Doubt::Diverged, Extent::Data);
-            }
+            (Input::Resync, _) => local.distrust(step),
             (Input::Trim { expired, excess }, role) => {
                 let pin = role.primary().and_then(|primary| primary.pin(now));
                 local.trim(step, expired.min(pin.unwrap_or(expired)).max(excess));
             }
-            (Input::Snapshot(ticket, header), Role::Backup(backup)) => backup.snapshot(ticket, header),
+            (Input::Snapshot(ticket, header), Role::Backup(backup)) => backup
+                .snapshot(ticket, header.map(|header| (header, Box::new(Survivor::of_former(header.position, false))))),
             (Input::Seen(call), Role::Primary(primary)) => primary.seen(now, local, call),
             (Input::Disconnected(name), Role::Takeover(takeover)) => takeover.disconnected(now, name),
             (Input::Disconnected(name), Role::Primary(primary)) => {
@@ -356,7 +324,7 @@ impl<B: Clone> Replica<B> {
         let has_room = self.queue.len() + self.role.primary().map_or(0, |primary| primary.reads()) < CALLS_MAX;
         match (call, &mut self.role) {
             (Call::CatchUp(route), Role::Backup(backup)) => backup.catch_up(step, &mut self.local, id, route),
-            (Call::Remove(_), Role::Backup(backup)) => backup.remove(step, id),
+            (Call::Remove(_), Role::Backup(backup)) => backup.remove(step, id, self.local.new_id()),
             (Call::Export(_, replica), Role::Primary(_)) if self.queue.exports.len() < CALLS_MAX => {
                 self.queue.exports.push_back((id, replica))
             }

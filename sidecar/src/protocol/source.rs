@@ -1,20 +1,17 @@
-//! Whose data a repository goes on with after a takeover (rules 13, 14 and 18).
+//! Whose data a repository goes on with after a takeover (rules 13, 14, 18, 20 and 21).
 //!
 //! Invariant: a primary serves only if no in-sync replica that has responded is a better source, unless that one is gone and a write quorum
 //! in doubt remains. The less its own data can be trusted, the more replicas must have responded.
 
-use super::{Dissent, Extent, Position, RequestKind, Standing, State};
-use quorate::rules::{epoch::Epoch, ids::Storage};
+use super::{
+    Position, RequestKind, State,
+    ranking::{Account, Ranking, Trust},
+};
+use quorate::rules::{
+    epoch::{Epoch, Generation},
+    ids::Storage,
+};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// What a replica has, by its own word.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Account {
-    pub(super) state: State,
-    pub(super) dissent: Option<Dissent>,
-    /// `None`: it runs version 1 of the protocol.
-    pub(super) standing: Option<Standing>,
-}
 
 /// What a primary knows when it takes over.
 pub(super) struct Facts<'a> {
@@ -25,11 +22,19 @@ pub(super) struct Facts<'a> {
     pub(super) has_led: bool,
     /// Whether it is blank because its log was damaged.
     pub(super) has_lost_log: bool,
+    /// [`Context::is_built_in`](super::Context::is_built_in).
+    pub(super) is_built_in: bool,
+    /// Whether an operator has chosen its data, whatever that lacks.
+    pub(super) is_accepted: bool,
+    /// Whether it has asked its service for a digest of the present data.
+    pub(super) is_digest_known: bool,
+    /// The write quorum.
     pub(super) copies: usize,
     pub(super) responses: &'a BTreeMap<Storage, Account>,
     /// They may have died since their responses, and then cannot be elected.
     pub(super) disconnected: &'a BTreeSet<Storage>,
-    pub(super) in_sync: Option<&'a BTreeSet<Storage>>,
+    /// The generation and the in-sync set. `None`: the database has not responded yet.
+    pub(super) in_sync: Option<&'a (Generation, BTreeSet<Storage>)>,
     /// Whether no further response is worth waiting for.
     pub(super) has_waited: bool,
     /// The same for a primary in doubt, which waits longer.
@@ -41,65 +46,32 @@ pub(super) struct Facts<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Wait,
+    /// Other replicas can be compared only by their digests, so it needs its own.
+    Digest,
     Ask(RequestKind),
-    Serve,
+    /// Wait, tell operators, and read the in-sync set again.
+    Blocked(Obstacle),
+    Serve(Proof),
     /// Serve the data as it is, under a position that all replicas have to import.
-    NewHistory,
+    NewHistory(Proof),
 }
 
-/// How far a replica's data can be trusted. The best sorts last.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Trust {
-    NoLog,
-    /// It is certain of a position before a confirmed one.
-    OlderDisk,
-    /// Its data may be damaged.
-    Damaged,
-    /// Its log ends before a confirmed position: it has lost its unsynced end, or the disk is an older one.
-    ShortLog,
-    /// [`Extent::Unconfirmed`].
-    Changed,
-    /// It may have more writes than its log.
-    Ahead,
-    Certain,
+/// Whether the data that a primary goes on with is shown to have every acknowledged write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Proof {
+    Proven,
+    Unproven,
 }
 
-/// Compares the accounts of one takeover.
-struct Ranking {
-    /// All replicas must rank alike, or they would hand over to each other for ever. So standings count only if all have sent one.
-    has_standings: bool,
-    confirmed: Option<Position>,
-}
-
-impl Ranking {
-    fn of(accounts: &[Account]) -> Self {
-        let has_standings = accounts.iter().all(|account| account.standing.is_some());
-        let confirmed = accounts.iter().filter_map(|account| account.standing?.confirmed).max();
-        Self { has_standings, confirmed: confirmed.filter(|_| has_standings) }
-    }
-
-    fn trust(&self, account: &Account) -> Trust {
-        let doubt = account.standing.filter(|_| self.has_standings).and_then(|standing| standing.doubt);
-        match (account.state, doubt.filter(|doubt| doubt.extent < Extent::Data)) {
-            (State::Blank | State::Inherited(_), _) => Trust::NoLog,
-            (State::At(position), _) if Some(position) < self.confirmed => Trust::OlderDisk,
-            (State::At(_), _) => Trust::Certain,
-            (State::Doubtful(_), None) => Trust::Damaged,
-            (State::Doubtful(_), Some(doubt)) if Some(doubt.reached()) < self.confirmed => Trust::ShortLog,
-            (State::Doubtful(_), Some(doubt)) if doubt.extent == Extent::Unconfirmed => Trust::Changed,
-            (State::Doubtful(_), Some(_)) => Trust::Ahead,
-        }
-    }
-
-    fn rank(&self, account: &Account) -> (Trust, State) {
-        (self.trust(account), account.state)
-    }
-
-    /// Whether this replica counts for a write quorum that goes on with the data of `source`. Equal digests clear each other.
-    fn vouches(&self, account: &Account, source: &Account) -> bool {
-        let agrees = self.has_standings && account.dissent.is_some() && account.dissent == source.dissent;
-        agrees || self.trust(account) > Trust::Damaged
-    }
+/// What keeps a primary from serving.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    /// These replicas may have writes that it lacks, and must respond or take over.
+    Replicas(BTreeSet<Storage>),
+    /// These in-sync replicas have another digest, and no log that tells who is right.
+    OtherData(BTreeSet<Storage>),
+    /// No in-sync replica has this acknowledged write.
+    LostWrite(Position),
 }
 
 pub(super) fn decide(facts: &Facts<'_>) -> Decision {
@@ -111,58 +83,134 @@ pub(super) fn decide(facts: &Facts<'_>) -> Decision {
         return Decision::Ask(RequestKind::Lost);
     }
 
-    let Some(in_sync) = facts.in_sync else { return Decision::Ask(RequestKind::InSync) };
-    let candidates = || facts.responses.iter().chain([(facts.name, own)]).filter(|(name, _)| in_sync.contains(*name));
-    let mut heard: Vec<Account> = candidates().map(|(_, account)| *account).collect();
-    let ranking = Ranking::of(&heard);
-    let better = candidates().filter(|(_, account)| ranking.rank(account) > ranking.rank(own));
-    let is_connected = |name: &Storage| !facts.disconnected.contains(name);
-    let is_expected = |name: &Storage| is_connected(name) || !facts.has_waited_for_disconnected;
-    if let Some((best, _)) = better
-        .max_by_key(|(name, account)| (is_expected(name), ranking.trust(account), is_connected(name), account.state))
-        .filter(|(name, _)| is_certain || is_expected(name))
-    {
-        return Decision::Ask(RequestKind::HandOver(best.clone()));
+    let Some((generation, in_sync)) = facts.in_sync else { return Decision::Ask(RequestKind::InSync) };
+    let accounts = || facts.responses.iter().chain([(facts.name, own)]);
+    let listed = |is_listed: bool| {
+        Vec::from_iter(accounts().filter(|(name, _)| in_sync.contains(*name) == is_listed).map(|(_, account)| *account))
+    };
+    // The only in-sync replica may be an operator's choice, against what the others know.
+    let is_sole = in_sync.len() == 1;
+    let quorum = facts.copies.max(2);
+    let ranking = Ranking::of(&listed(true), &if is_sole { Vec::new() } else { listed(false) }, *generation, quorum);
+    let trust = ranking.trust(own);
+    let is_current = ranking.is_current(own);
+    let has_digests = listed(true).iter().any(|account| account.digest().is_some());
+    let is_comparable = is_certain || own.is_unlocated();
+    if has_digests && is_comparable && !is_current && !facts.is_digest_known {
+        return Decision::Digest;
+    }
+
+    // Supervisors put a replica back into the in-sync set if the database has forgotten its generation.
+    let is_forgotten =
+        |account: &Account| !is_sole && account.is_ahead_of(*generation) && account.reach() > own.reach();
+    let settled = || accounts().filter(|(name, account)| *name == facts.name || !account.is_pending());
+    let candidates = settled().filter(|(name, account)| in_sync.contains(*name) || is_forgotten(account));
+    if let Some(successor) = successor(facts, &ranking, candidates) {
+        return Decision::Ask(RequestKind::HandOver(successor.clone()));
     }
 
     // A better replica that has died counts as one that has not responded.
-    heard.retain(|account| ranking.rank(account) <= ranking.rank(own));
-    let quorum = facts.copies.max(2);
-    let vouching = heard.iter().filter(|account| ranking.vouches(account, own)).count();
-    let needed = match ranking.trust(own) {
-        Trust::Certain if facts.has_waited => 0,
-        Trust::Certain => quorum,
-        Trust::NoLog if ahead().next().is_none() && !facts.has_lost_log => quorum,
+    let heard: BTreeMap<_, _> =
+        settled().filter(|(name, account)| in_sync.contains(*name) && !ranking.is_better(account, own)).collect();
+    let vouching = heard.values().filter(|account| ranking.vouches(account, own)).count();
+    let witnesses = heard.values().filter(|account| ranking.is_witness(account, own)).count();
+    let is_new = trust == Trust::NoLog && ahead().next().is_none() && !facts.has_lost_log;
+    let needed = match trust {
+        Trust::Certain if facts.has_waited && (is_current || witnesses >= 2) => 0,
+        _ if is_current || is_new => quorum,
         _ if vouching >= quorum && facts.has_waited_in_doubt => quorum,
         // The replica that does not respond may be the only good one.
         _ => in_sync.len(),
     };
+
+    let is_isolated = facts.responses.len() + 1 < facts.copies;
     if heard.len() < needed.min(in_sync.len()) {
-        return Decision::Ask(RequestKind::InSync);
+        if is_certain && (is_isolated || !facts.has_waited) {
+            return Decision::Wait;
+        }
+        return Decision::Blocked(Obstacle::Replicas(
+            in_sync.iter().filter(|name| !heard.contains_key(name)).cloned().collect(),
+        ));
+    }
+    let lacks_writes = ranking.has_testimonies && trust <= Trust::Outdated && !facts.is_accepted;
+    if let Some(write) = ranking.confirmed.filter(|_| lacks_writes && !matches!(own.state, State::Inherited(_))) {
+        return Decision::Blocked(Obstacle::LostWrite(write));
     }
 
-    if facts.responses.len() + 1 < facts.copies {
+    if is_certain
+        && !is_current
+        && let Some(differing) = contradicting(facts, &ranking, &heard)
+    {
+        return Decision::Blocked(Obstacle::OtherData(differing));
+    }
+
+    // A built-in service passes on nothing that is damaged.
+    let is_intact = trust >= Trust::ShortLog || vouching >= quorum || (facts.is_built_in && trust == Trust::Damaged);
+    let is_shown = is_current || is_new || !ranking.is_written || (is_intact && witnesses >= quorum);
+    let was_unproven = heard.values().any(|account| account.testimony().is_some_and(|theirs| theirs.is_unproven));
+    let proof = if facts.is_accepted || (is_shown && !was_unproven) { Proof::Proven } else { Proof::Unproven };
+    if is_isolated {
         Decision::Wait
     } else if is_certain {
-        Decision::Serve
+        Decision::Serve(proof)
     } else if facts.has_led {
         // A new epoch fences the attempts in transit whose retries the request table may have lost.
         Decision::Ask(RequestKind::HandOver(facts.name.clone()))
     } else {
-        Decision::NewHistory
+        Decision::NewHistory(proof)
     }
+}
+
+/// The replicas with another digest, if a certain primary has no other witness. All its writes were confirmed, so they should have its data.
+fn contradicting(
+    facts: &Facts<'_>,
+    ranking: &Ranking,
+    heard: &BTreeMap<&Storage, &Account>,
+) -> Option<BTreeSet<Storage>> {
+    let own = facts.own.testimony().filter(|own| own.last_write == own.acknowledged)?.digest?;
+    let others = || heard.iter().filter(|(name, _)| **name != facts.name);
+    let is_witnessed =
+        others().any(|(_, account)| account.digest() == Some(own) || ranking.trust(account) > Trust::ShortLog);
+    let differing: BTreeSet<_> =
+        others().filter(|(_, account)| account.digest().is_some()).map(|(name, _)| (*name).clone()).collect();
+    (!is_witnessed && !differing.is_empty()).then_some(differing)
+}
+
+/// The best candidate, if it is a better source than the primary and worth waiting for.
+fn successor<'a>(
+    facts: &Facts<'_>,
+    ranking: &Ranking,
+    candidates: impl Iterator<Item = (&'a Storage, &'a Account)>,
+) -> Option<&'a Storage> {
+    let is_connected = |name: &Storage| !facts.disconnected.contains(name);
+    let is_expected = |name: &Storage| is_connected(name) || !facts.has_waited_for_disconnected;
+    let better = candidates.filter(|(_, account)| ranking.is_better(account, &facts.own));
+    let (best, _) = better.max_by_key(|(name, account)| {
+        (
+            is_expected(name),
+            ranking.trust(account).min(Trust::Changed),
+            is_connected(name),
+            ranking.rank(account),
+            account.state,
+        )
+    })?;
+    (ranking.trust(&facts.own) == Trust::Outdated || is_expected(best)).then_some(best)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Decision::*, RequestKind::*, State::*, *};
+    use super::{Decision::*, Proof::*, RequestKind::*, State::*, *};
     use crate::protocol::{
-        Doubt,
+        Dissent, Doubt, Extent, Standing,
         doubt::{Doubted, Inspection},
     };
 
     fn name(number: usize) -> Storage {
         format!("g{number}").parse().unwrap()
+    }
+
+    fn waits_for_g3() -> Decision {
+        Blocked(Obstacle::Replicas([name(3)].into()))
     }
 
     /// The responses are those of g2 and g3; the in-sync set is g1 up to the given number.
@@ -185,8 +233,11 @@ mod tests {
             has_led,
             has_lost_log: false,
             copies: 2,
+            is_built_in: false,
+            is_accepted: false,
+            is_digest_known: false,
             responses: &(2..).map(name).zip(responses).collect(),
-            in_sync: in_sync.map(|last| (1..=last).map(name).collect()).as_ref(),
+            in_sync: in_sync.map(|last| (Generation(1), (1..=last).map(name).collect())).as_ref(),
             has_waited: true,
             has_waited_in_doubt: true,
             has_waited_for_disconnected: true,
@@ -201,19 +252,19 @@ mod tests {
         let [outvoted, diverged, uncertain] = [Doubt::Outvoted, Doubt::Diverged, Doubt::Uncertain].map(Doubtful);
         for (what, own, responses, in_sync, has_led, expected) in [
             ("any takeover", later, vec![old], None, false, Ask(InSync)),
-            ("a failover", later, vec![old], Some(3), false, Serve),
+            ("a failover", later, vec![old], Some(3), false, Serve(Proven)),
             ("no response", later, vec![], Some(1), false, Wait),
-            ("a new repository", Blank, vec![Blank], Some(3), false, NewHistory),
+            ("a new repository", Blank, vec![Blank], Some(3), false, NewHistory(Proven)),
             ("an empty disk", Blank, vec![uncertain, old], Some(3), false, Ask(HandOver(name(3)))),
             ("a forgotten repository", Inherited(start), vec![Inherited(end)], Some(3), false, Ask(HandOver(name(2)))),
-            ("its last write", Inherited(end), vec![Inherited(start)], Some(3), false, NewHistory),
+            ("its last write", Inherited(end), vec![Inherited(start)], Some(3), false, NewHistory(Proven)),
             ("an older disk", old, vec![later], Some(3), false, Ask(HandOver(name(2)))),
             ("an older disk after its own writes", old, vec![own_epoch], None, false, Ask(Lost)),
-            ("an outdated replica with a later snapshot", old, vec![old, later], Some(2), false, Serve),
+            ("an outdated replica with a later snapshot", old, vec![old, later], Some(2), false, Serve(Proven)),
             ("a crash", uncertain, vec![old], Some(3), true, Ask(HandOver(name(2)))),
-            ("a crash, and a silent replica", uncertain, vec![uncertain], Some(3), false, Ask(InSync)),
+            ("a crash, and a silent replica", uncertain, vec![uncertain], Some(3), false, waits_for_g3()),
             ("a power cut", uncertain, vec![uncertain, old], Some(2), true, Ask(HandOver(name(1)))),
-            ("the epoch after it", uncertain, vec![uncertain, old], Some(2), false, NewHistory),
+            ("the epoch after it", uncertain, vec![uncertain, old], Some(2), false, NewHistory(Unproven)),
             ("a majority against it", outvoted, vec![diverged], Some(2), true, Ask(HandOver(name(2)))),
         ] {
             let account = |state| Account { state, dissent: None, standing: None };
@@ -236,7 +287,7 @@ mod tests {
     #[test]
     fn a_write_quorum_in_doubt_goes_on_if_the_only_certain_replica_has_died_since_its_response() {
         let at = |index| Position { epoch: "1.1".parse().unwrap(), index, run: 0 };
-        let standing = Standing { confirmed: Some(at(8)), doubt: None };
+        let standing = Standing { confirmed: Some(at(8)), ..Standing::default() };
         let certain = Account { state: At(at(9)), dissent: None, standing: Some(standing) };
         let [cut, damaged] = [Extent::LogEnd, Extent::Data].map(|extent| {
             let doubt = Some(Doubted { extent, log_head: at(9), inspection: Inspection::None });
@@ -244,8 +295,8 @@ mod tests {
         });
         let older = Account { state: At(at(3)), dissent: None, standing: Some(Standing::default()) };
         for (what, own, other, expected) in [
-            ("a power cut", cut, cut, NewHistory),
-            ("beside damaged data", cut, damaged, Ask(InSync)),
+            ("a power cut", cut, cut, NewHistory(Proven)),
+            ("beside damaged data", cut, damaged, waits_for_g3()),
             ("an older disk", older, cut, Ask(HandOver(name(2)))),
             ("two older disks", older, older, Ask(HandOver(name(3)))),
         ] {
@@ -259,7 +310,7 @@ mod tests {
         let at = |index| Position { epoch: "1.1".parse().unwrap(), index, run: 0 };
         let in_doubt = |extent, index| {
             let doubt = Some(Doubted { extent, log_head: at(index), inspection: Inspection::None });
-            let standing = Some(Standing { confirmed: Some(at(index - 1)), doubt });
+            let standing = Some(Standing { confirmed: Some(at(index - 1)), doubt, testimony: None });
             Account { state: Doubtful(Doubt::Uncertain), dissent: None, standing }
         };
         let [cut, changed, damaged] =
@@ -267,17 +318,17 @@ mod tests {
         let differs = |digest| Account { dissent: Some(Dissent { position: at(9), digest }), ..damaged };
         let older = Account { state: At(at(3)), dissent: None, standing: Some(Standing::default()) };
         for (what, own, other, expected) in [
-            ("a power cut", cut, cut, NewHistory),
-            ("a write with a random id", changed, changed, NewHistory),
+            ("a power cut", cut, cut, NewHistory(Proven)),
+            ("a write with a random id", changed, changed, NewHistory(Proven)),
             ("an interrupted import", changed, cut, Ask(HandOver(name(2)))),
             ("a shorter log", in_doubt(Extent::LogEnd, 3), cut, Ask(HandOver(name(2)))),
             ("an older disk", older, cut, Ask(HandOver(name(2)))),
-            ("beside an older disk", cut, older, Ask(InSync)),
-            ("beside damaged data", cut, damaged, Ask(InSync)),
-            ("beside a lost log", cut, Account { state: Blank, ..older }, Ask(InSync)),
-            ("beside version 1", cut, Account { standing: None, ..cut }, Ask(InSync)),
-            ("equal digests", differs(1), differs(1), NewHistory),
-            ("different digests", differs(1), differs(2), Ask(InSync)),
+            ("beside an older disk", cut, older, waits_for_g3()),
+            ("beside damaged data", cut, damaged, waits_for_g3()),
+            ("beside a lost log", cut, Account { state: Blank, ..older }, waits_for_g3()),
+            ("beside version 1", cut, Account { standing: None, ..cut }, waits_for_g3()),
+            ("equal digests", differs(1), differs(1), NewHistory(Proven)),
+            ("different digests", differs(1), differs(2), waits_for_g3()),
         ] {
             assert_eq!(decision(own, vec![other], Some(3), false), expected, "{what}");
         }

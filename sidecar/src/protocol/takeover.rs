@@ -4,10 +4,12 @@
 //! responded, and after it has stored that it leads.
 
 use super::{
-    Effect, Kind, Position, Reply, Request, RequestKind, Round, Route, Standing, State, Status, Transition,
+    Action, Effect, Kind, Obstacle, Position, Reply, Request, RequestKind, Round, Route, Standing, State, Status,
+    Transition,
     io::Step,
     local::Local,
-    source::{Account, Decision, Facts, decide},
+    ranking::Account,
+    source::{Decision, Facts, Proof, decide},
 };
 use quorate::rules::{backoff::Backoff, epoch::Generation, ids::Storage, time::Timestamp};
 use std::{
@@ -24,23 +26,29 @@ const PATIENCE_IN_DOUBT: Duration = Duration::from_secs(5);
 const RESEND: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
 pub(super) struct Takeover {
+    /// The latest route of the election. Its claim is the fence, and names this node.
     pub(super) route: Route,
+    /// The present question to the replicas. Its number grows whenever this node's state changes, and its run is the id of all requests.
     round: Round,
-    /// What this node had when it asked. Responses count only for that.
+    /// What this node had when it asked. `None`: it has not asked yet.
     asked_as: Option<State>,
+    /// When this round began.
+    asked_at: Timestamp,
+    /// The last response of each replica in this round. A replica that can extend the log responds only afterwards.
     responses: BTreeMap<Storage, Account>,
+    /// The replicas whose connection has failed since their last response. They stay in `responses`.
     disconnected: BTreeSet<Storage>,
     /// When the last of them was lost that had responded.
     disconnected_at: Option<Timestamp>,
-    in_sync: Option<BTreeSet<Storage>>,
-    /// Whether the database says that it has never acknowledged a write.
-    is_unwritten: bool,
-    asked_at: Timestamp,
+    /// The generation and the in-sync set, by the database's last reply.
+    in_sync: Option<(Generation, BTreeSet<Storage>)>,
+    /// The pause before the question is sent to the replicas once more, and when that is due.
     resend: Backoff,
     resend_at: Timestamp,
+    /// The pause between two requests to supervisors, and when the next may leave.
     ask: Backoff,
     ask_at: Timestamp,
-    /// Whether its last request was to hand over.
+    /// Whether its last request was to hand over, so that an election may be on its way.
     is_handing_over: bool,
 }
 
@@ -54,7 +62,6 @@ impl Takeover {
             disconnected: BTreeSet::new(),
             disconnected_at: None,
             in_sync: None,
-            is_unwritten: false,
             asked_at: Timestamp::default(),
             resend: RESEND,
             resend_at: Timestamp::default(),
@@ -83,11 +90,11 @@ impl Takeover {
     }
 
     pub(super) fn reply(&mut self, now: Timestamp, id: u64, reply: Reply) {
-        if let (true, Reply::InSync(generation, in_sync)) = (id == self.round.run, reply)
-            && self.in_sync.as_ref() != Some(&in_sync)
-        {
-            (self.in_sync, self.is_unwritten, self.ask_at) = (Some(in_sync), generation == Generation(0), now);
+        let (true, Reply::InSync(generation, in_sync)) = (id == self.round.run, reply) else { return };
+        if self.in_sync.as_ref().is_none_or(|(_, known)| *known != in_sync) {
+            self.ask_at = now;
         }
+        self.in_sync = Some((generation, in_sync));
     }
 
     /// Returns whether this node may serve now.
@@ -95,34 +102,74 @@ impl Takeover {
         if local.is_busy() {
             return false;
         }
-        let (own, claim) = (local.state(), &self.route.claim);
-        if self.asked_as.replace(own) != Some(own) {
-            self.round.number += 1;
-            self.responses.clear();
-            (self.resend, self.resend_at, self.asked_at) = (RESEND, step.now, step.now);
-        }
-        let hosts = self.route.hosts.iter().chain(self.in_sync.iter().flatten());
-        let others: BTreeSet<&Storage> = hosts.filter(|host| **host != local.name).collect();
-        if step.repeats(&mut self.resend_at, || self.resend.pause()) {
-            others.iter().for_each(|other| step.send(other, claim, Kind::Recover { round: self.round, state: own }));
-        }
-        let is_silent = |other: &&Storage| !self.responses.contains_key(*other) && !self.disconnected.contains(*other);
-        let may_respond = others.iter().any(is_silent);
+        let may_respond = self.ask_replicas(step, local);
         if may_respond && self.in_sync.is_some() && !step.has_reached(self.asked_at.after(PATIENCE)) {
             return false;
         }
-        let may_have_lost_log = own == State::Blank && local.has_lost_log;
-        let is_new = may_have_lost_log && self.is_unwritten;
-        let decision = decide(&Facts {
+
+        match self.decide(step, local, may_respond) {
+            Decision::Wait => {}
+            Decision::Digest => local.request_digest(step),
+            Decision::Ask(kind) => {
+                let obstacle = match &kind {
+                    RequestKind::HandOver(to) if *to != local.name => Some(Obstacle::Replicas([to.clone()].into())),
+                    _ => None,
+                };
+                self.ask_supervisor(step, kind, obstacle);
+            }
+            Decision::Blocked(obstacle) => self.ask_supervisor(step, RequestKind::InSync, Some(obstacle)),
+            // Its doubt has ended meanwhile, but the election would interrupt its writes.
+            Decision::Serve(_) if self.is_handing_over && !step.has_reached(self.ask_at) => {}
+            Decision::NewHistory(_) if local.inspection.is_pending() => {}
+            Decision::Serve(proof) | Decision::NewHistory(proof) => {
+                self.finish(step, local, proof);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Fences the other replicas, and asks what they have. Returns whether one that has not responded may still do so.
+    fn ask_replicas<B: Clone>(&mut self, step: &mut Step<B>, local: &Local<B>) -> bool {
+        let own = local.state();
+        if self.asked_as.replace(own) != Some(own) {
+            self.round.number += 1;
+            self.responses.clear();
+            self.resend = RESEND;
+            self.resend_at = step.now;
+            self.asked_at = step.now;
+        }
+
+        let hosts = self.route.hosts.iter().chain(self.in_sync.iter().flat_map(|(_, in_sync)| in_sync));
+        let others: BTreeSet<&Storage> = hosts.filter(|host| **host != local.name).collect();
+        if step.repeats(&mut self.resend_at, || self.resend.pause()) {
+            for other in &others {
+                step.send(other, &self.route.claim, Kind::Recover { round: self.round, state: own });
+            }
+        }
+        others.iter().any(|other| {
+            self.responses.get(*other).is_none_or(Account::is_pending) && !self.disconnected.contains(*other)
+        })
+    }
+
+    /// Whether the database says that it has never acknowledged a write.
+    fn is_unwritten(&self) -> bool {
+        matches!(self.in_sync, Some((Generation(0), _)))
+    }
+
+    fn decide<B: Clone>(&self, step: &mut Step<B>, local: &Local<B>, may_respond: bool) -> Decision {
+        let epoch = self.route.claim.epoch;
+        let may_have_lost_log = local.state() == State::Blank && local.has_lost_log;
+        let is_new = may_have_lost_log && self.is_unwritten();
+        decide(&Facts {
             name: &local.name,
-            epoch: claim.epoch,
-            own: Account {
-                state: own,
-                dissent: local.durable.dissent,
-                standing: local.is_inspected.then(|| local.standing()),
-            },
-            has_led: local.durable.led >= Some(claim.epoch) && !is_new,
+            epoch,
+            own: local.account(),
+            has_led: local.durable.led >= Some(epoch) && !is_new,
             has_lost_log: may_have_lost_log && !is_new,
+            is_built_in: local.is_built_in,
+            is_digest_known: local.digest.is_some(),
+            is_accepted: local.is_accepted(),
             copies: self.route.copies,
             responses: &self.responses,
             disconnected: &self.disconnected,
@@ -132,40 +179,47 @@ impl Takeover {
             has_waited_for_disconnected: self
                 .disconnected_at
                 .is_some_and(|since| step.has_reached(since.after(PATIENCE_IN_DOUBT))),
-        });
-        let is_new_history = decision == Decision::NewHistory;
-        match decision {
-            Decision::Wait => return false,
-            Decision::Ask(kind) => {
-                if step.repeats(&mut self.ask_at, || self.ask.pause()) {
-                    if let (RequestKind::HandOver(successor), false) = (&kind, self.is_handing_over) {
-                        step.log(Transition::HandsOver(successor.clone()));
-                    }
-                    // The replica that was chosen may have left the in-sync set since.
-                    self.is_handing_over = matches!(kind, RequestKind::HandOver(_));
-                    let refresh = self.is_handing_over.then_some(RequestKind::InSync);
-                    for kind in [kind].into_iter().chain(refresh) {
-                        step.emit(Effect::Ask(Request { claim: claim.clone(), id: self.round.run, kind }));
-                    }
-                }
-                return false;
-            }
-            // Its doubt has ended meanwhile, but the election would interrupt its writes.
-            Decision::Serve if self.is_handing_over && !step.has_reached(self.ask_at) => return false,
-            Decision::Serve => {}
-            Decision::NewHistory if local.inspection.is_pending() => return false,
-            // Its log has been a history of its own since then.
-            Decision::NewHistory if local.durable.dissent.is_some() => local.end_doubt(step),
-            Decision::NewHistory => {
-                // In a new repository, and before any import, the data has no write that the request table could lack.
-                let is_first = self.is_unwritten && own == State::Blank && local.durable.doubt.is_none();
-                let start = Position { epoch: claim.epoch, index: 0, run: local.new_id() };
-                local.reset(step, start, None, if is_first { local.durable.requests_since } else { step.now });
-            }
+        })
+    }
+
+    fn ask_supervisor<B>(&mut self, step: &mut Step<B>, kind: RequestKind, obstacle: Option<Obstacle>) {
+        if !step.repeats(&mut self.ask_at, || self.ask.pause()) {
+            return;
         }
-        local.persist(step, |durable| (durable.led, durable.is_unsynced) = (Some(claim.epoch), true));
+        if let (RequestKind::HandOver(successor), false) = (&kind, self.is_handing_over) {
+            step.log(Transition::HandsOver(successor.clone()));
+        }
+
+        // The replica that was chosen may have left the in-sync set since.
+        self.is_handing_over = matches!(kind, RequestKind::HandOver(_));
+        let refresh = self.is_handing_over.then_some(RequestKind::InSync);
+        for kind in [kind].into_iter().chain(refresh) {
+            step.emit(Effect::Ask(Request { claim: self.route.claim.clone(), id: self.round.run, kind }));
+        }
+        if let Some(obstacle) = obstacle {
+            step.act(Action::ReportObstacle(obstacle));
+        }
+    }
+
+    /// Gives data of which it is not certain a position, and stores that it leads.
+    fn finish<B: Clone>(&self, step: &mut Step<B>, local: &mut Local<B>, proof: Proof) {
+        let epoch = self.route.claim.epoch;
+        let is_new_history = local.certain().is_none();
+        local.is_unverified = !local.is_current();
+        local.provenance.is_unproven = proof == Proof::Unproven;
+        if local.durable.dissent.is_some() {
+            // Its log has been a history of its own since then.
+            local.end_doubt(step);
+        } else if is_new_history {
+            // In a new repository, and before any import, the data has no write that the request table could lack.
+            let is_first = self.is_unwritten() && local.state() == State::Blank && local.durable.doubt.is_none();
+            let start = Position { epoch, index: 0, run: local.new_id() };
+            local.begin_history(step, start, if is_first { local.durable.requests_since } else { step.now });
+        }
+
+        local.provenance.checked_in = Some(local.continuity);
+        local.persist(step, |durable| (durable.led, durable.is_unsynced) = (Some(epoch), true));
         let index = local.state().position().map_or(0, |head| head.index);
         step.log(Transition::TookOver { index, took: step.now.since(self.asked_at), is_new_history });
-        true
     }
 }

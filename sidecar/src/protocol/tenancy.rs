@@ -9,10 +9,32 @@ use quorate::rules::{
     sidecar::{Lineage, Roster, Sightings, Stamp},
     time::Timestamp,
 };
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// How long a displaced process waits before it takes its name back. Two take turns while supervisors disagree about the address.
 const RECLAIM: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
+
+/// The number of a process's last stamps that may have gone unseen. It closes its connections a moment before it ends.
+const UNSEEN_MAX: u64 = 5;
+/// The continuity of a disk on which no release has stored one.
+pub(crate) const FIRST_CONTINUITY: u64 = 0;
+
+/// The content of the file `lineage`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Stamped {
+    #[serde(flatten)]
+    pub(crate) lineage: Lineage,
+    /// For [`Replica::set_continuity`](super::Replica::set_continuity).
+    #[serde(default)]
+    continuity: u64,
+}
+
+impl From<Lineage> for Stamped {
+    fn from(lineage: Lineage) -> Self {
+        Self { lineage, continuity: FIRST_CONTINUITY }
+    }
+}
 
 /// One process's hold on its name, and what it has seen of all others.
 pub(crate) struct Tenancy {
@@ -21,6 +43,10 @@ pub(crate) struct Tenancy {
     disk: EpochLogId,
     /// As last stored.
     lineage: Lineage,
+    /// As this process has found the disk.
+    found: Stamped,
+    /// As last stored.
+    continuity: u64,
     /// Whether the last stamp of `lineage` is this process's.
     has_claimed: bool,
     /// Only grows.
@@ -37,11 +63,13 @@ struct Displacement {
 }
 
 impl Tenancy {
-    pub(crate) fn new(name: Storage, disk: EpochLogId, lineage: Lineage) -> Self {
+    pub(crate) fn new(name: Storage, disk: EpochLogId, found: Stamped) -> Self {
         Self {
             name,
             disk,
-            lineage,
+            lineage: found.lineage.clone(),
+            continuity: found.continuity,
+            found,
             has_claimed: false,
             roster: Roster::default(),
             displacement: None,
@@ -103,24 +131,74 @@ impl Tenancy {
     }
 
     /// The lineage with the next stamp, to be stored. `process` is random.
-    pub(crate) fn next_lineage(&self, unix_millis: u64, process: u64) -> Lineage {
+    pub(crate) fn next_lineage(&self, unix_millis: u64, process: u64) -> Stamped {
         let mut next = self.lineage.clone();
         if !self.has_claimed || self.displacement.as_ref().is_some_and(|known| known.may_fork) {
             next.claim(&self.seen(&self.name), unix_millis, process);
         } else {
             next.tick();
         }
-        next
+        let is_continued = self.is_remembered() && next.log(&self.disk) == self.found.lineage.log(&self.disk);
+        Stamped { continuity: if is_continued { self.found.continuity } else { next.stamp().process }, lineage: next }
+    }
+
+    /// Whether others have seen the last process of this disk until its end. They would then have seen it go on, if the disk were a copy.
+    fn is_remembered(&self) -> bool {
+        let last = self.found.lineage.stamp();
+        let seen = self.seen(&self.name);
+        let mut with_last = seen.clone();
+        with_last.merge(&Stamp { tick: last.tick.saturating_sub(UNSEEN_MAX), ..last }.into());
+        last != Stamp::default() && with_last == seen
+    }
+
+    /// `None` unless this process holds the name.
+    pub(crate) fn continuity(&self) -> Option<u64> {
+        (self.has_claimed && !self.is_displaced()).then_some(self.continuity)
     }
 
     /// The result of [`Tenancy::next_lineage`] is on disk. Returns whether it has forked.
-    pub(crate) fn note_stored(&mut self, next: Lineage) -> bool {
-        let has_forked = next.log(&self.disk) != self.log();
+    pub(crate) fn note_stored(&mut self, next: Stamped) -> bool {
+        let has_forked = next.lineage.log(&self.disk) != self.log();
         if has_forked {
             self.displacement = None;
         }
-        self.lineage = next;
+        self.lineage = next.lineage;
+        self.continuity = next.continuity;
         self.has_claimed = true;
         has_forked
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a process for ten seconds, and returns its disk.
+    fn run(found: Stamped, seen: Option<Stamp>, process: u64) -> Stamped {
+        let name: Storage = "g1".parse().unwrap();
+        let mut tenancy = Tenancy::new(name.clone(), "sidecar-1".parse().unwrap(), found);
+        tenancy.observe(&Roster::of(name, seen.map(Into::into).unwrap_or_default()));
+        assert_eq!(tenancy.continuity(), None);
+        for _ in 0..20 {
+            tenancy.note_stored(tenancy.next_lineage(0, process));
+        }
+        tenancy.next_lineage(0, process)
+    }
+
+    #[test]
+    fn the_continuity_outlasts_a_restart_only_if_the_last_process_was_seen_until_its_end() {
+        let disk = run(Stamped::default(), None, 1);
+        let last = disk.lineage.stamp();
+        for (what, tick, continuity) in [
+            ("seen to its end", Some(19), 1),
+            ("long before its end", Some(3), 2),
+            ("never seen", None, 2),
+            ("an older disk", Some(21), 2),
+        ] {
+            let restarted = run(disk.clone(), tick.map(|tick| Stamp { tick, ..last }), 2);
+            assert_eq!(restarted.continuity, continuity, "{what}");
+            let seen = restarted.lineage.stamp();
+            assert_eq!(run(restarted, Some(seen), 3).continuity, continuity, "{what}, and one more restart");
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! What operators are told about replicas. It is kept in memory, and the protocol never reads it.
 
+use crate::protocol::Position;
 use quorate::rules::{
     ids::{RepositoryId, Storage},
     sidecar::{Condition, Finding, Totals},
@@ -16,14 +17,21 @@ const KEPT_MAX: usize = 10_000;
 /// Maximum number of findings in a report.
 const LISTED_MAX: usize = 100;
 /// Maximum number of characters of a cause.
-const TEXT_MAX: usize = 300;
+const TEXT_MAX: usize = 400;
 /// Every failover blocks a repository for a moment.
 const BLOCKED_MIN: Duration = Duration::from_secs(2);
+
+/// A position, as operators read it.
+pub(crate) fn describe(position: Position) -> String {
+    format!("{} of epoch {}", position.index, position.epoch)
+}
 
 /// A replica has one finding of each kind at most.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Blocked,
+    /// The node keeps exports that only an operator may delete.
+    Unproven,
     /// The node's disk is nearly full.
     Disk,
     /// For a digest.

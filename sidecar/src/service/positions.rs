@@ -121,19 +121,19 @@ pub(crate) fn report_distrust(service: &Service, method: &str) {
     }
 }
 
-/// Whether the service is behind the `logged` write. It is asked once after each of its starts, before a write replaces the evidence.
-pub(crate) async fn has_lost_writes(service: &Service, path: &str, logged: Option<Position>) -> bool {
+/// The service's position, if it is behind the `logged` write. It is asked once after each of its starts, before a write replaces the evidence.
+pub(crate) async fn audit(service: &Service, path: &str, logged: Option<Position>) -> Option<Position> {
     let (positions, key) = (&service.positions, xxh3_64(path.as_bytes()));
     if positions.audits().lacks_positions || logged.is_none() || !positions.audits().paths.insert(key) {
-        return false;
+        return None;
     }
     match timeout(AUDIT_WITHIN, stored(service, path)).await.map_err(io::Error::from).flatten() {
-        Ok(stored) => return account(service, stored, logged).shows_loss(),
+        Ok(stored) => return account(service, stored, logged).loss(),
         Err(error) if error.kind() == io::ErrorKind::Unsupported => positions.audits().lacks_positions = true,
         Err(error) if error.kind() == io::ErrorKind::NotConnected => positions.service_ended(),
         Err(error) => tracing::warn!(%error, path, "the service does not tell its position"),
     }
-    false
+    None
 }
 
 /// A backup of another cluster can bring a position that is after all of this one's.

@@ -4,19 +4,19 @@
 //! |---|---|
 //! | `transfer` | sends and receives a snapshot |
 //! | `attempts` | counts failures, and backs off |
-//! | `outvoted` | keeps exports of the data that is replaced |
+//! | `kept` | keeps exports of data that is replaced or deleted |
 
 pub(crate) mod attempts;
-pub(crate) mod outvoted;
+pub(crate) mod kept;
 mod transfer;
 
-pub(crate) use transfer::{Fetched, Replaced, fetch, import, next_chunk, serve};
+pub(crate) use transfer::{Fetched, Replaced, fetch, has_data_of, import, next_chunk, serve};
 
 use crate::{
     log::{Logs, Responses},
     options::Options,
     peers::{Peers, throttle::Throttle},
-    protocol::SnapshotHeader,
+    protocol::{SnapshotHeader, Survivor},
     reports::findings::Findings,
     service::Service,
 };
@@ -26,7 +26,7 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// Maximum number of snapshots that a node sends at a time, and that it receives.
 const TRANSFERS_MAX: usize = 32;
@@ -39,6 +39,8 @@ pub(crate) struct Transfers {
     pub(crate) snapshot_rate: Throttle,
     /// The directory for the exports of replaced data.
     outvoted: PathBuf,
+    /// Told when an export that operators must see was added.
+    has_kept: Notify,
     service: Arc<Service>,
     logs: Arc<Logs>,
     peers: Arc<Peers>,
@@ -54,6 +56,7 @@ impl Transfers {
             imports: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             attempts: Attempts::default(),
             snapshot_rate: Throttle::new(service.options.snapshot_bytes_per_second),
+            has_kept: Notify::new(),
             outvoted: directory.join("outvoted"),
             name: service.name.clone(),
             options: Arc::clone(&service.options),
@@ -68,6 +71,7 @@ impl Transfers {
 /// A repository whose writes pause for an export.
 pub(crate) struct Export {
     pub(crate) header: SnapshotHeader,
+    pub(crate) survivor: Option<Survivor>,
     pub(crate) responses: Responses,
     /// Writes go on when this is dropped.
     pub(crate) pause: oneshot::Sender<()>,

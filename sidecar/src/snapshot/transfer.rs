@@ -4,14 +4,14 @@
 //!
 //! For a [built-in service](crate::built_in) the receiver responds to the table with an inventory, and gets only what it lacks.
 
-use super::{Export, Transfers, outvoted};
+use super::{Export, Transfers, kept};
 use crate::{
     payload::{CHUNK, Payload},
     peers::{
         handshake,
         wire::{ExportFailed, Framed, Hello, Signal, SnapshotHead, Versions},
     },
-    protocol::{Claim, Event, Input, SnapshotHeader, blame::Failure},
+    protocol::{Claim, Event, Input, blame::Failure},
     reports::{attempt::Attempt, findings::Kind},
     service::{
         digests, handlers,
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
         (turn, pause_writes.await)
     };
     let (_turn, export) = stream.keep_alive(timeout(limit, paused)).await??;
-    let Some(Export { header, mut responses, pause }) = export else { return Ok(()) };
+    let Some(Export { header, survivor, mut responses, pause }) = export else { return Ok(()) };
 
     let has_digest = stream.version > 1;
     let built_in = transfers.service.snapshots.built_in();
@@ -77,7 +77,9 @@ pub(crate) async fn serve(
 
     let digest_varies = transfers.service.digests.has_varied();
     let is_delta = built_in.is_some();
-    stream.write_snapshot_head(&SnapshotHead { header, digest, digest_varies, replaces_writes, is_delta }).await?;
+    stream
+        .write_snapshot_head(&SnapshotHead { header, digest, digest_varies, replaces_writes, is_delta, survivor })
+        .await?;
     stream.flush().await?;
     // The writes of a built-in service are never retried, so no replica needs their rows.
     let page = if is_delta { 0 } else { ROWS };
@@ -179,18 +181,13 @@ pub(crate) struct Fetched {
     pub(crate) head: SnapshotHead,
     stream: Framed,
     _turn: OwnedSemaphorePermit,
-    attempt: Attempt,
+    pub(crate) attempt: Attempt,
 }
 
 /// Asks the primary, and reads the header. Counts a failure.
-pub(crate) async fn fetch(
-    transfers: &Transfers,
-    path: &str,
-    claim: Claim,
-    attempt: Attempt,
-) -> Option<(SnapshotHeader, Fetched)> {
+pub(crate) async fn fetch(transfers: &Transfers, path: &str, claim: Claim, attempt: Attempt) -> Option<Fetched> {
     match read_head(transfers, path, claim, attempt.clone()).await {
-        Ok(fetched) => Some((fetched.head.header, fetched)),
+        Ok(fetched) => Some(fetched),
         Err(error) => {
             transfers.attempts.add_failure(path, &attempt, source_failure(&error));
             None
@@ -265,7 +262,7 @@ pub(crate) async fn import(
                 tracing::info!(path, "a replica in doubt has the digest of its primary, and needs no import");
                 return Ok(());
             }
-            Replaced::Outvoted(log) => outvoted::keep(transfers, path, log).await,
+            Replaced::Outvoted(log) => kept::keep_outvoted(transfers, path, log).await,
             Replaced::Uncertain | Replaced::Other => {}
         }
         receive_data(transfers, path, stream, attempt.clone(), replaced).await?;
@@ -292,7 +289,7 @@ pub(crate) async fn import(
     if differs { Event::ImportDiffers } else { Input::Imported(has_succeeded).into() }
 }
 
-async fn has_data_of(transfers: &Arc<Transfers>, path: &str, snapshot: &SnapshotHead) -> bool {
+pub(crate) async fn has_data_of(transfers: &Arc<Transfers>, path: &str, snapshot: &SnapshotHead) -> bool {
     snapshot.digest.is_some()
         && digests::compute(&transfers.service, path, digests::PAUSE_MAX).await.ok() == snapshot.digest
         && (snapshot.digest_varies || transfers.service.digests.has_varied())

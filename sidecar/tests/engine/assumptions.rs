@@ -3,13 +3,12 @@
 use crate::{
     RETRY,
     cluster::{Cluster, Habits, request, text, until},
-    damage::files_below,
     imports,
-    node::{reports, stop},
+    node::reports,
 };
 use quorate::rules::sidecar::{Claim, Command, Condition};
 use quorate_sidecar::{Error, ServiceLife, protocol::Refusal};
-use std::{fs, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 const AMBIGUOUS: [u32; 7] = [1, 2, 4, 8, 13, 14, 15];
@@ -22,7 +21,7 @@ fn change(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>, change: imp
 }
 
 /// With the line `first`, and no import counted.
-async fn cluster_of(habits: impl Fn(&mut Habits)) -> Arc<Cluster> {
+pub async fn cluster_of(habits: impl Fn(&mut Habits)) -> Arc<Cluster> {
     let cluster = Cluster::start(|options| options.boot = Some("first".to_owned())).await;
     change(&cluster, 0..3, habits);
     cluster.settle("a").await;
@@ -34,13 +33,13 @@ async fn cluster_of(habits: impl Fn(&mut Habits)) -> Arc<Cluster> {
     cluster
 }
 
-async fn rest(cluster: &Cluster) {
+pub async fn rest(cluster: &Cluster) {
     cluster.settle("a").await;
     crate::until_idle(cluster).await;
 }
 
 /// Retries as a router does. Returns the status.
-async fn write(cluster: &Cluster, method: &str, line: &str) -> u32 {
+pub async fn write(cluster: &Cluster, method: &str, line: &str) -> u32 {
     let id = fastrand::u128(..);
     let mut retry = None;
     loop {
@@ -207,29 +206,6 @@ async fn replicas_whose_service_does_not_see_an_import_neither_count_nor_vote() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_data_of_an_outvoted_primary_is_kept_within_its_limit_until_the_replica_is_erased() {
-    let cluster = cluster_of(|_| {}).await;
-    cluster.options.lock().unwrap().outvoted_bytes_max = 20;
-    cluster.restart(0).await;
-    let kept = || files_below(&cluster.nodes[0].directory.path().join("outvoted"));
-    for (own, expected, note) in [
-        ("one", "first\none\n", "/outvoted/"),
-        ("another", "first\nanother\n", "/outvoted/"),
-        ("more than the limit", "first\nanother\n", "larger than 20 bytes"),
-    ] {
-        cluster.elect("a", &cluster.nodes[0].name);
-        rest(&cluster).await;
-        cluster.nodes[0].service.lists.lock().unwrap().get_mut("a").unwrap().push(own.to_owned());
-        cluster.engine(0).command("a", Command::Verify(cluster.route("a"))).await.unwrap_err();
-        rest(&cluster).await;
-        assert_eq!(Vec::from_iter(kept().iter().map(|file| fs::read_to_string(file).unwrap())), [expected]);
-        assert!(reports(&cluster, 0, note), "{note}");
-    }
-    cluster.engine(0).command("a", Command::Remove(cluster.route("a").claim)).await.unwrap();
-    assert!(kept().is_empty());
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_method_that_stores_a_clock_without_returning_it_is_named_and_its_replicas_are_repaired() {
     let cluster = cluster_of(|_| {}).await;
     write(&cluster, "Stamp", "at").await;
@@ -297,16 +273,6 @@ async fn a_handler_that_commits_before_an_error_of_its_own_is_found_by_the_next_
     rest(&cluster).await;
     assert_eq!(cluster.nodes[0].service.list("a"), ["first", "next"]);
     assert!(cluster.engine(0).findings().0.iter().any(|found| matches!(found.condition, Condition::Outvoted { .. })));
-}
-
-#[tokio::test(start_paused = true)]
-async fn between_two_replicas_the_primary_wins_and_the_other_keeps_an_export() {
-    let cluster = cluster_of(|_| {}).await;
-    cluster.kill(2);
-    cluster.nodes[0].service.lists.lock().unwrap().clear();
-    cluster.engine(0).command("a", Command::Verify(cluster.route("a"))).await.unwrap();
-    let kept = files_below(&cluster.nodes[1].directory.path().join("outvoted"));
-    assert_eq!((fs::read_to_string(&kept[0]).unwrap().as_str(), cluster.read("a").await.as_str()), ("first\n", ""));
 }
 
 #[tokio::test(start_paused = true)]
@@ -404,30 +370,6 @@ async fn samples_that_fail_on_both_replicas_stop_no_write() {
         rest(&cluster).await;
     }
     assert_eq!(imports(&cluster), [0; 3]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn acknowledged_writes_that_the_primary_lacks_are_reported_and_kept() {
-    let cluster = cluster_of(|_| {}).await;
-    cluster.kill(2);
-    for line in ["x", "y"] {
-        write(&cluster, "Push", line).await;
-    }
-    stop(&cluster, 0).await;
-    stop(&cluster, 1).await;
-    fs::remove_dir_all(cluster.nodes[0].directory.path()).unwrap();
-    cluster.restart(0).await;
-    cluster.restart(2).await;
-    cluster.rows.lock().unwrap().get_mut("a").unwrap().in_sync =
-        [0, 2].map(|node| cluster.nodes[node].name.clone()).into();
-    cluster.elect("a", &cluster.nodes[2].name);
-    assert_eq!(cluster.read("a").await, "first");
-
-    cluster.restart(1).await;
-    cluster.settle("a").await;
-    assert!(reports(&cluster, 2, "g1 may have acknowledged writes that the primary lacks"));
-    let kept = files_below(&cluster.nodes[1].directory.path().join("outvoted"));
-    assert_eq!(fs::read_to_string(&kept[0]).unwrap(), "first\nx\ny\n");
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ mod assumptions;
 mod backups;
 mod cluster;
 mod commands;
+mod copies;
 mod damage;
 mod failovers;
 mod metadata;

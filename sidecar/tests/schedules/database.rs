@@ -240,6 +240,10 @@ impl World {
             return self.elect(other);
         }
         if is_healthy(other) && self.database.deleting.contains(&other) {
+            // A sidecar in doubt has its primary woken, which a deletion may wait for.
+            if self.nodes[primary].state().position().is_none() && self.clients.are_done() {
+                self.begin(crate::drills::READ, ms(1_000));
+            }
             return self.delete(other);
         }
         if other != primary

@@ -75,7 +75,7 @@ impl World {
         calls.iter().map(|call| *self.clients.took.get(call).expect("a write fails in a drill")).collect()
     }
 
-    fn is_quiet(&self) -> bool {
+    pub fn is_quiet(&self) -> bool {
         let first = &self.nodes[0];
         let is_whole = self.is_deciding() && self.database.rows.in_sync().count() == self.nodes.len();
         is_whole

@@ -2,9 +2,9 @@
 
 use crate::{
     client::Wish,
+    disk::Disk,
     drills,
     gate::Files,
-    node::Disk,
     records::Counts,
     service::{Method, Service},
     world::{ROUTER, World, ms},
@@ -115,6 +115,7 @@ pub fn play(mode: Mode, seed: u64, is_logged: bool) -> Counts {
         pick([0, 50, 300, 800]),
     ];
     let (pace, fault_rate) = (ms(pick([5, 30, 100, 400]).into()), pick([30, 80, 150, 300]));
+    world.forgets_disks = random.bool();
     let mut disks = Vec::new();
     for _ in 0..150 {
         world.set_rates(rates);
@@ -134,6 +135,7 @@ pub fn play(mode: Mode, seed: u64, is_logged: bool) -> Counts {
             world.any_call();
         }
     }
+    world.forgets_disks = false;
     world.heal();
     drills::recovers(&mut world);
     if mode == Mode::ReExecution && nodes >= 3 && world.nodes.iter().all(|node| !node.is_former) {
@@ -278,6 +280,7 @@ impl World {
             None => Disk::default(),
         };
         (self.nodes[node].disk.has_rebooted, self.nodes[node].has_lost_data) = (true, true);
+        self.nodes[node].continuity = self.number();
         self.run_for(ms(2));
         let (others, until) = ((0..self.nodes.len()).filter(|other| *other != node), self.now.after(ms(1_000)));
         match self.random.u8(..4) {

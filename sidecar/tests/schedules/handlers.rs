@@ -5,7 +5,9 @@ use crate::{
     service::{Body, Method},
     world::{World, ms},
 };
-use quorate_sidecar::protocol::{Applied, Event, Evidence, Executed, Execution, Input, Purpose};
+use quorate_sidecar::protocol::{
+    Applied, Claim, Doubt, Event, Evidence, Executed, Execution, Input, Kept, Purpose, Replica, Risk,
+};
 use std::time::Duration;
 
 impl World {
@@ -57,7 +59,7 @@ impl World {
                 handler(self);
             }
             Executed::Crashed
-        } else if self.now < full_until {
+        } else if self.now < full_until || self.nodes[node].disk.data.is_corrupt {
             self.nodes[node].disk.data.error()
         } else if may_misbehave && self.now < severed_until {
             self.records.count("handlers that outlive their call");
@@ -92,13 +94,53 @@ impl World {
 
     fn applied(&self, node: usize) -> Option<Applied> {
         let disk = &self.nodes[node].disk;
-        let applied = disk.entries.iter().rev().filter_map(|entry| {
-            let write = entry.write.as_ref().filter(|write| write.digest.is_some())?;
-            Some((write.request.purpose(), entry.position))
+        let logged = disk.last_write(u64::MAX);
+        (self.service.has_position && !disk.data.is_corrupt).then_some(Applied { stored: disk.data.position, logged })
+    }
+
+    /// What a new process finds wrong with its service's data.
+    pub fn audit(&mut self, node: usize) -> Option<Event<Body>> {
+        let machine = &mut self.nodes[node];
+        if std::mem::replace(&mut machine.memory.is_audited, true) || !machine.has_lost_data {
+            return None;
+        }
+        if machine.disk.data.is_corrupt {
+            return Some(Input::Resync.into());
+        }
+        machine.state().position()?;
+        self.applied(node)?.loss().map(Event::LostWrites)
+    }
+
+    pub fn keep(&mut self, node: usize, ticket: u64, risk: Risk) {
+        self.work(node, ms(5), move |world| {
+            let Node { disk, memory, full_until, kept, has_no_room, .. } = &mut world.nodes[node];
+            let snapshot = memory.snapshots.get(&ticket).and_then(Option::as_ref);
+            Event::Kept(if world.now < *full_until || *has_no_room || disk.data.is_corrupt {
+                Kept::Failed
+            } else if world.service.has_digest && snapshot.is_some_and(|(data, _)| *data == disk.data) {
+                Kept::Equal
+            } else {
+                world.records.count(match risk {
+                    Risk::Lacks(_) | Risk::Unproven => "kept copies",
+                    Risk::Disputed | Risk::Unverified => "copies of differing data",
+                });
+                kept.push(disk.data.values.clone());
+                Kept::Stored
+            })
         });
-        let mut since_restore = applied.take_while(|(purpose, _)| *purpose != Purpose::Restore);
-        let logged = since_restore.find(|(purpose, _)| *purpose == Purpose::Write).map(|(_, position)| position);
-        self.service.has_position.then_some(Applied { stored: disk.data.position, logged })
+    }
+
+    pub fn ask_survivor(&mut self, node: usize, ticket: u64, claim: Claim) {
+        let primary = self.index(claim.primary.as_ref().unwrap());
+        self.later(node, ms(1), move |world| {
+            let Node { disk, is_down, continuity, .. } = &world.nodes[primary];
+            let mut replica =
+                Replica::new(world.names[primary].clone(), disk.stored(), disk.context(world.files.is_used), 0, None);
+            replica.set_continuity(*continuity);
+            let responds =
+                !is_down && disk.durable.fence.as_ref().is_some_and(|own| own.repository == claim.repository);
+            world.handle(node, Event::Survivor(ticket, replica.survivor().filter(|_| responds).map(Box::new)));
+        });
     }
 
     pub fn inspect(&mut self, node: usize) {
@@ -114,6 +156,11 @@ impl World {
 
     pub fn import(&mut self, node: usize, ticket: u64) {
         self.records.count("imports");
+        // As the driver does, because the majority can be wrong.
+        let Node { disk, kept, .. } = &mut self.nodes[node];
+        if disk.durable.doubt == Some(Doubt::Outvoted) || std::mem::take(&mut disk.has_other_digest) {
+            kept.push(disk.data.values.clone());
+        }
         let longest = ms(if self.chance(200) { 1_000 } else { 20 });
         let takes = self.up_to(longest);
         self.work(node, takes, move |world| {
@@ -127,7 +174,7 @@ impl World {
             }
             let works = world.now >= (*full_until).max(*unreachable_until);
             if works {
-                snapshot.position.take_if(|_| world.random.bool());
+                snapshot.position.take_if(|_| !world.files.is_used && world.random.bool());
                 disk.data = snapshot;
             }
             Input::Imported(works && is_heard).into()

@@ -3,18 +3,22 @@
 //! | file | job |
 //! |---|---|
 //! | `world` | the clock and the network |
-//! | `node`, `handlers`, `service` | a driver with its disk, its calls, and a service that appends to a list |
+//! | `node`, `disk`, `handlers`, `service` | a driver with its disk, its calls, and a service that appends to a list |
 //! | `gate`, `program` | files mode: the real gate, and a program behind it |
 //! | `database` | supervisors, the copier and their database |
 //! | `client` | clients with their routers |
 //! | `records` | what clients were told, and what must hold always |
 //! | `faults` | what goes wrong in one history |
 //! | `drills` | what must hold in a quiet cluster |
+//! | `combinations` | every combination of what three disks can have suffered |
+//! | `replacements` | what must precede an import or a deletion |
 //! | `limits` | what happens if an assumption is false that no replica can check |
 //! | `scenarios` | schedules that the search meets seldom or never |
 
 mod client;
+mod combinations;
 mod database;
+mod disk;
 mod drills;
 mod faults;
 mod gate;
@@ -23,12 +27,13 @@ mod limits;
 mod node;
 mod program;
 mod records;
+mod replacements;
 mod scenarios;
 mod service;
 mod world;
 
 use faults::Mode;
-use std::panic::catch_unwind;
+use std::{any::Any, panic::catch_unwind};
 
 /// The default number of histories. A shorter search only replays a finding, and demands no minimums.
 const SEEDS: u64 = 100;
@@ -58,6 +63,11 @@ fn variable(name: &str) -> Option<u64> {
     Some(number.unwrap_or_else(|| panic!("{name} {value:?} is not allowed: it must be a number")))
 }
 
+/// The message of a failed assertion.
+fn promise(panic: &dyn Any) -> &str {
+    panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied()).unwrap_or_default()
+}
+
 #[test]
 fn histories_keep_all_promises() {
     search(Mode::ReExecution, IN_RE_EXECUTION);
@@ -75,8 +85,7 @@ fn search(mode: Mode, minimums: Minimums) {
     let mut counts = records::Counts::new();
     for seed in first..first + seeds {
         let played = catch_unwind(|| faults::play(mode, seed, seeds == 1)).unwrap_or_else(|panic| {
-            let promise = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-            panic!("history {seed}: {}\nFIRST={seed} SEEDS=1 shows its events", promise.unwrap_or_default());
+            panic!("history {seed}: {}\nFIRST={seed} SEEDS=1 shows its events", promise(&*panic));
         });
         played.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }

@@ -2,38 +2,20 @@
 
 use crate::{
     client::{Attempt, Ending},
+    disk::{Disk, Table},
     gate::{Awaited, Run},
     service::{Body, Data, Values},
     world::{ROUTER, SUPERVISOR, World, ms},
 };
 use quorate::rules::time::Timestamp;
 use quorate_sidecar::protocol::{
-    Action, Call, CallId, Context, Durable, Effect, Entry, Event, Extent, History, Input, Position, Refusal, Replica,
-    RequestId, SnapshotHeader, State, Stored, Suspended,
+    Action, Call, CallId, Effect, Event, Extent, Input, Obstacle, Provenance, Purpose, Refusal, Replica,
+    SnapshotHeader, State, Survivor, Suspended,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
 };
-
-type Table = BTreeMap<RequestId, Body>;
-
-#[derive(Clone, Default)]
-pub struct Disk {
-    pub data: Data,
-    pub durable: Durable,
-    extent: Option<Extent>,
-    /// What was confirmed when each entry was logged, by its index.
-    confirmed: BTreeMap<u64, Position>,
-    has_lost_log: bool,
-    pub start: Option<Position>,
-    pub entries: VecDeque<Entry<Body>>,
-    has_intent: bool,
-    table: Table,
-    /// How many of the last entries a reboot may lose.
-    unsynced: usize,
-    pub has_rebooted: bool,
-}
 
 /// Who waits for a call.
 pub enum Caller {
@@ -68,6 +50,11 @@ pub struct Memory {
     /// Whether a handler runs whose call has ended.
     pub has_handler: bool,
     extent: Option<Extent>,
+    provenance: Option<Provenance>,
+    /// Whether it has looked at the data that the service has started with.
+    pub is_audited: bool,
+    /// What it has last told operators.
+    pub obstacle: Option<(Timestamp, Obstacle)>,
 }
 
 #[derive(Default)]
@@ -89,27 +76,12 @@ pub struct Node {
     pub is_former: bool,
     /// Whether its disk was replaced, and it has not caught up since.
     pub has_lost_data: bool,
-}
-
-impl Disk {
-    /// What is left after a damaged log was set aside.
-    pub fn without_log(&self) -> Disk {
-        Disk { data: self.data.clone(), has_lost_log: true, ..Disk::default() }
-    }
-
-    fn context(&self) -> Context<Body> {
-        let mut context = Context::new(Body::purpose);
-        context.extent = self.extent;
-        context.confirmed = self.confirmed.values().last().copied();
-        context.has_lost_log = self.has_lost_log;
-        context
-    }
-
-    fn stored(&self) -> Stored {
-        let mut history = self.start.map(History::new);
-        history.iter_mut().for_each(|history| self.entries.iter().for_each(|entry| history.push(entry.position)));
-        Stored { durable: self.durable.clone(), history, has_intent: self.has_intent, has_rebooted: self.has_rebooted }
-    }
+    /// Changes whenever no supervisor remembers its disk.
+    pub continuity: u64,
+    /// The exports of data that it has given up.
+    pub kept: Vec<Values>,
+    /// Whether it has room for an import, but none for such an export.
+    pub has_no_room: bool,
 }
 
 impl Node {
@@ -166,19 +138,34 @@ impl World {
     }
 
     pub fn handle(&mut self, node: usize, event: impl Into<Event<Body>>) {
+        let process = self.nodes[node].process;
+        if let Some(finding) = self.audit(node) {
+            self.handle(node, finding);
+        }
+        if self.nodes[node].process != process {
+            return;
+        }
         let event = match event.into() {
             Event::Message(from, message, _) if self.nodes[node].is_former => Input::Message(from, message).into(),
             event => event,
         };
         self.log(node, &event);
         let (seed, evicts) = (self.random.u64(..), self.chance(300));
-        let Node { disk, memory, is_former, .. } = &mut self.nodes[node];
+        let Node { disk, memory, is_former, continuity, .. } = &mut self.nodes[node];
         let name = &self.names[node];
         let open = || match is_former {
             true => Replica::open(name.clone(), disk.stored(), seed, memory.suspended.take()),
-            false => Replica::new(name.clone(), disk.stored(), disk.context(), seed, memory.suspended.take()),
+            false => Replica::new(
+                name.clone(),
+                disk.stored(),
+                disk.context(self.files.is_used),
+                seed,
+                memory.suspended.take(),
+            ),
         };
-        let output = memory.replica.get_or_insert_with(open).step(self.now, event);
+        let replica = memory.replica.get_or_insert_with(open);
+        replica.set_continuity(*continuity);
+        let output = replica.step(self.now, event);
         if std::mem::replace(&mut memory.wake, output.wake) != output.wake
             && let Some(wake) = output.wake
         {
@@ -193,8 +180,18 @@ impl World {
             match action {
                 Action::Effect(effect) => self.carry_out(node, effect),
                 Action::Inspect => self.inspect(node),
-                // Rule 17 lets a log go on without its lost end, if that has changed no data.
-                Action::ReportLoss(_) => assert!(self.service.has_position, "the primary lacks confirmed entries"),
+                Action::ReportLoss(..) => {
+                    assert!(self.records.served.is_some(), "the primary lacks an acknowledged write")
+                }
+                Action::ReportObstacle(obstacle) => self.nodes[node].memory.obstacle = Some((self.now, obstacle)),
+                Action::Keep(ticket, risk) => self.keep(node, ticket, risk),
+                Action::Digest => self.work(node, ms(5), move |world| {
+                    Event::Digest(world.service.has_digest.then(|| world.nodes[node].disk.data.digest()))
+                }),
+                Action::AskSurvivor(ticket, claim) => self.ask_survivor(node, ticket, claim),
+                Action::SetProvenance(provenance) if !self.nodes[node].is_former => {
+                    self.nodes[node].memory.provenance = Some(*provenance)
+                }
                 Action::SetExtent(extent) if !self.nodes[node].is_former => self.nodes[node].memory.extent = extent,
                 _ => {}
             }
@@ -230,6 +227,7 @@ impl World {
                 }
                 (disk.durable, disk.unsynced, disk.has_rebooted) = (durable, 0, false);
                 disk.extent = memory.extent;
+                disk.provenance.clone_from(&memory.provenance);
             }
             Effect::LogIntent => disk.has_intent = true,
             Effect::DropIntent => disk.has_intent = false,
@@ -237,6 +235,9 @@ impl World {
                 disk.table.extend(entry.write.as_ref().map(|write| (write.id, write.response.clone())));
                 if let Some(confirmed) = standing.and_then(|standing| standing.confirmed) {
                     disk.confirmed.insert(entry.position.index, confirmed.min(entry.position));
+                }
+                if let Some(write) = standing.and_then(|standing| standing.testimony?.acknowledged) {
+                    disk.acknowledged.insert(entry.position.index, write);
                 }
                 disk.entries.push_back(entry);
                 (disk.has_intent, disk.unsynced) = (false, disk.unsynced + 1);
@@ -246,8 +247,11 @@ impl World {
                     snapshot.map(|ticket| memory.snapshots.remove(&ticket).flatten().unwrap().1).unwrap_or_default();
                 (disk.start, disk.entries, disk.has_intent, disk.unsynced) = (start, VecDeque::new(), false, 0);
                 disk.confirmed.clear();
+                disk.acknowledged.clear();
+                disk.trimmed_write = None;
             }
             Effect::TrimLog(start) => {
+                disk.trimmed_write = disk.last_write(start.index);
                 disk.entries.retain(|entry| entry.position.index > start.index);
                 (disk.start, disk.unsynced) = (Some(start), disk.unsynced.min(disk.entries.len()));
             }
@@ -311,7 +315,10 @@ impl World {
                 world.nodes[node].disk.data = Data::default();
                 Input::Removed(!world.chance(world.network.lost)).into()
             }),
-            Effect::Diverged(_) => self.records.count("divergences"),
+            Effect::Diverged(request) => {
+                disk.has_other_digest = request.purpose() == Purpose::Verification;
+                self.records.count("divergences");
+            }
             Effect::Outvoted(_) => self.records.count("outvoted primaries"),
             Effect::Send(to, message) | Effect::Replay(to, message) => {
                 let first = disk.start.map_or(0, |start| start.index) + 1;
@@ -374,9 +381,11 @@ impl World {
         let Some(Caller::Replica { node: to, process, ticket }) = memory.calls.remove(&call) else {
             panic!("no replica waits for {call:?}");
         };
+        let survivor = memory.replica.as_ref().unwrap().survivor().filter(|_| disk.provenance.is_some());
         let (table, pause) = (disk.table.clone(), self.up_to(ms(30)));
         self.later(node, pause, move |world| {
-            let snapshot = Some((header, world.nodes[node].disk.data.clone(), table));
+            let snapshot = Some((header, survivor, world.nodes[node].disk.data.clone(), table))
+                .filter(|(_, _, data, _)| !data.is_corrupt);
             world.send(node, to, move |world| {
                 world.in_process(to, process, move |world| world.snapshot(to, ticket, snapshot))
             });
@@ -384,17 +393,25 @@ impl World {
         });
     }
 
-    fn snapshot(&mut self, node: usize, ticket: u64, snapshot: Option<(SnapshotHeader, Data, Table)>) {
+    fn snapshot(
+        &mut self,
+        node: usize,
+        ticket: u64,
+        snapshot: Option<(SnapshotHeader, Option<Survivor>, Data, Table)>,
+    ) {
         let snapshots = &mut self.nodes[node].memory.snapshots;
         if !matches!(snapshots.get(&ticket), Some(None)) {
             return;
         }
-        let header = snapshot.as_ref().map(|(header, ..)| *header);
-        match snapshot {
-            Some((_, data, table)) => _ = snapshots.insert(ticket, Some((data, table))),
-            None => _ = snapshots.remove(&ticket),
+        let Some((header, survivor, data, table)) = snapshot else {
+            snapshots.remove(&ticket);
+            return self.handle(node, Input::Snapshot(ticket, None));
+        };
+        snapshots.insert(ticket, Some((data, table)));
+        match survivor {
+            Some(survivor) => self.handle(node, Event::Snapshot(ticket, header, Box::new(survivor))),
+            None => self.handle(node, Input::Snapshot(ticket, Some(header))),
         }
-        self.handle(node, Input::Snapshot(ticket, header));
     }
 
     fn disconnect(&mut self, dead: usize, from: usize) {
@@ -407,16 +424,14 @@ impl World {
         self.log(node, ("is killed", with_machine, pause));
         self.end_run(node, Refusal::Interrupted);
         self.nodes[node].is_former = false;
+        if self.forgets_disks {
+            self.nodes[node].continuity = self.number();
+        }
         let lost = self.random.usize(..=self.nodes[node].disk.unsynced);
         let Node { disk, memory, process, is_down, frozen_until, dies_after, .. } = &mut self.nodes[node];
         (*process, *is_down, *frozen_until, *dies_after) = (*process + 1, true, Timestamp::default(), None);
         if with_machine {
-            for entry in disk.entries.split_off(disk.entries.len() - lost) {
-                entry.write.iter().for_each(|write| _ = disk.table.remove(&write.id));
-                disk.confirmed.remove(&entry.position.index);
-            }
-            (disk.unsynced, disk.has_rebooted) = (0, true);
-            disk.has_intent &= !disk.durable.is_unsynced;
+            disk.lose_power(lost);
         }
         let (process, calls) = (*process, std::mem::take(memory).calls);
         calls.into_values().for_each(|caller| self.refuse(node, caller, Refusal::Interrupted));

@@ -28,6 +28,8 @@ struct Began {
 #[derive(Default)]
 pub struct Records {
     pub counts: Counts,
+    /// After faults that may lose data: the responses, which are then collected and not checked.
+    pub served: Option<Vec<Values>>,
     /// The calls that are verifications.
     pub verifications: BTreeSet<u64>,
     lifetimes: BTreeMap<RepositoryId, Lifetime>,
@@ -81,6 +83,9 @@ impl World {
     /// A response leaves a primary. `is_ok` is `None` for a read.
     pub fn responded(&mut self, Attempt { call, .. }: Attempt, is_ok: Option<bool>, seen: &Values) {
         self.records.count("responses");
+        if let Some(served) = &mut self.records.served {
+            return served.push(seen.clone());
+        }
         let began = &self.records.calls[&call];
         let Lifetime { shown, failed, .. } = self.records.lifetimes.get_mut(&began.lifetime).unwrap();
         assert!(!began.was_removed, "a removed repository serves a call");

@@ -2,8 +2,8 @@
 
 use crate::{
     client::Wish,
+    disk::Disk,
     drills::{READ, WRITE, cluster, recovers},
-    node::Disk,
     service::Method,
     world::{World, ms},
 };

@@ -26,6 +26,8 @@ pub struct Data {
     /// Of its last write.
     pub position: Option<Position>,
     pub image: Image,
+    /// Whether the checksums of an image fail, so that it neither serves nor exports.
+    pub is_corrupt: bool,
 }
 
 impl PartialEq for Data {

@@ -42,6 +42,8 @@ pub struct World {
     pub keeps_data: bool,
     /// Whether idle replicas always stay in memory.
     pub keeps_replicas: bool,
+    /// Whether no supervisor remembers the disk of a node that restarts.
+    pub forgets_disks: bool,
     events: BTreeMap<(Timestamp, u64), Event>,
     last_number: u64,
     is_logged: bool,
@@ -63,6 +65,7 @@ impl World {
             files: Files::default(),
             keeps_data: false,
             keeps_replicas: false,
+            forgets_disks: false,
             events: BTreeMap::new(),
             last_number: 0,
             is_logged,

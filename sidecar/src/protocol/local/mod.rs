@@ -3,9 +3,12 @@
 //! Rules 1, 3, 10, 14, 15 and 17. Invariants: only a certain replica replays; a crash during a write or an import leaves a doubt; nothing
 //! changes the data beside a handler that may still run.
 
+mod evidence;
+mod replacing;
+
 use super::{
     Action, Applied, CallId, Claim, Context, Dissent, Doubt, Durable, Effect, Entry, Executed, Execution, Extent,
-    History, Logged, Position, Purpose, SnapshotHeader, Standing, State, Stored, WINDOW, Write,
+    History, Logged, Position, Provenance, Purpose, Risk, State, Stored, Survivor, WINDOW, Write,
     doubt::{ANY_RESPONSE, Doubted, Inspection},
     io::Step,
 };
@@ -38,10 +41,14 @@ pub(super) enum Task<B> {
     Replay(Entry<B>),
     /// Until its first byte.
     Export(CallId),
+    /// An export is kept, before the import or the deletion with this ticket.
+    Keep(u64, Risk),
+    Digest,
     Remove,
     Import {
         ticket: u64,
         position: Position,
+        survivor: Box<Survivor>,
         requests_since: Timestamp,
         repository: Option<RepositoryId>,
     },
@@ -49,28 +56,53 @@ pub(super) enum Task<B> {
 
 pub(super) struct Local<B> {
     pub(super) name: Storage,
+    /// As last persisted, plus the doubt that a crash has left.
     pub(super) durable: Durable,
+    /// Persisted with `durable`. Its positions also move with each entry.
+    pub(super) provenance: Provenance,
+    /// The positions in the log. `None`: the replica is blank.
     pub(super) history: Option<History>,
+    /// What the driver or the service works on. Nothing else touches the data meanwhile.
     pub(super) task: Option<Task<B>>,
-    /// Of its doubt. Without one: of the doubt that a crash would leave during a restore.
+
+    /// The extent of its doubt. Without a doubt: of the one that a crash would leave during a restore.
     extent: Option<Extent>,
     /// When this process first saw the doubt.
     pub(super) doubted_at: Option<Timestamp>,
+    /// The question for the service's position, which follows each crash and each lost log.
     pub(super) inspection: Inspection,
-    /// Whether the driver carries out [`Action::Inspect`].
+    /// The result of [`Action::Digest`], until the data may change. `None`: it was not asked for.
+    pub(super) digest: Option<Option<u64>>,
+    /// The last position that is known to be confirmed. Never after the end of the log.
+    confirmed: Option<Position>,
+    /// The latest writes after `provenance.acknowledged`, the oldest first.
+    unconfirmed_writes: VecDeque<Position>,
+
+    /// For [`Survivor::is_unverified`]. Set by a takeover, until all hosts are in sync or the task ends.
+    pub(super) is_unverified: bool,
+
+    /// Whether the driver carries out the actions beyond version 1, such as [`Action::Inspect`].
     pub(super) is_inspected: bool,
-    /// For [`Standing::confirmed`].
-    pub(super) confirmed: Option<Position>,
+    /// [`Context::has_lost_log`].
     pub(super) has_lost_log: bool,
+    /// [`Context::is_built_in`].
+    pub(super) is_built_in: bool,
+    /// As last [set](super::Replica::set_continuity).
+    pub(super) continuity: u64,
     pub(super) purpose: fn(&B) -> Purpose,
-    /// Entries that wait for their replay.
+
+    /// Entries that wait for their replay. They continue the log, and are at most [`WINDOW`].
     pending: VecDeque<Entry<B>>,
     /// Whether the last replay did not reach the service.
     pub(super) lacks_service: bool,
+    /// How often the service has rejected the first pending entry. At most [`FAILURES_MAX`].
     failures: u32,
+    /// The pause after the next failed replay, and the end of the present one.
     retry: Backoff,
     retry_at: Timestamp,
+    /// The time of the last record in the log.
     written_at: Timestamp,
+    /// The last result of [`Local::new_id`]. It starts at random.
     last_id: u64,
 }
 
@@ -92,10 +124,11 @@ impl Stored {
 
 impl<B: Clone> Local<B> {
     pub(super) fn open(name: Storage, stored: Stored, context: Option<Context<B>>, seed: u64) -> Self {
-        let of_crash = stored.extent_of_crash();
-        let Stored { mut durable, history, .. } = stored;
         let is_inspected = context.is_some();
         let context = context.unwrap_or(Context::new(|_| Purpose::Write));
+        let provenance = evidence::recover(&stored, &context);
+        let of_crash = stored.extent_of_crash();
+        let Stored { mut durable, history, .. } = stored;
 
         // Version 1 did not store what its doubts were about.
         let mut extent = context.extent.or(durable.doubt.map(|_| Extent::Data));
@@ -103,17 +136,24 @@ impl<B: Clone> Local<B> {
             durable.doubt.get_or_insert(Doubt::Uncertain);
             extent = extent.max(of_crash);
         }
+        let needs_inspection = is_inspected && (durable.doubt.is_some() || provenance.has_lost_log);
         Self {
             name,
-            inspection: if is_inspected && durable.doubt.is_some() { Inspection::Due } else { Inspection::None },
+            inspection: if needs_inspection { Inspection::Due } else { Inspection::None },
+            unconfirmed_writes: provenance.last_write.into_iter().collect(),
             durable,
+            provenance,
             history,
             task: None,
             extent,
             doubted_at: None,
+            digest: None,
+            is_unverified: false,
             is_inspected,
             confirmed: context.confirmed,
             has_lost_log: context.has_lost_log,
+            is_built_in: context.is_built_in,
+            continuity: seed,
             purpose: context.purpose,
             pending: VecDeque::new(),
             lacks_service: false,
@@ -137,10 +177,6 @@ impl<B: Clone> Local<B> {
             (Some(_), Some(doubt)) => State::Doubtful(doubt),
             (Some(history), None) => State::At(history.head()),
         }
-    }
-
-    pub(super) fn standing(&self) -> Standing {
-        Standing { confirmed: self.confirmed, doubt: self.doubted() }
     }
 
     fn doubted(&self) -> Option<Doubted> {
@@ -183,6 +219,7 @@ impl<B: Clone> Local<B> {
     pub(super) fn persist(&mut self, step: &mut Step<B>, change: impl FnOnce(&mut Durable)) {
         change(&mut self.durable);
         step.act(Action::SetExtent(self.extent));
+        step.act(Action::SetProvenance(Box::new(self.provenance.clone())));
         step.emit(Effect::Persist(self.durable.clone()));
     }
 
@@ -200,9 +237,13 @@ impl<B: Clone> Local<B> {
     /// Stores a later election.
     pub(super) fn fence(&mut self, step: &mut Step<B>, claim: &Claim) {
         self.forget_pending();
-        // The log that it has lost may have said so.
-        if self.has_lost_log && self.durable.fence.is_none() && claim.primary.as_ref() == Some(&self.name) {
-            self.durable.led = Some(claim.epoch);
+        if self.has_lost_log && self.durable.fence.is_none() {
+            self.provenance.has_lost_log = true;
+            self.inspection = Inspection::Due;
+            // The log that it has lost may have said so.
+            if claim.primary.as_ref() == Some(&self.name) {
+                self.durable.led = Some(claim.epoch);
+            }
         }
         // A restored database issues ids again.
         let was_removed = self.durable.fence.as_ref().is_some_and(|known| known.primary.is_none());
@@ -211,6 +252,7 @@ impl<B: Clone> Local<B> {
                 // It was not removed, so a restored database may have forgotten it.
                 let is_forgotten = !was_removed && known.epoch.era() < claim.epoch.era();
                 let reached = self.history.as_ref().map(History::head).or(self.durable.inherited);
+                self.bequeath(is_forgotten);
                 self.persist(step, |durable| durable.inherited = reached.filter(|_| is_forgotten));
                 // The service keeps the data, with writes that the next request table lacks.
                 self.durable.requests_since = step.now;
@@ -220,25 +262,9 @@ impl<B: Clone> Local<B> {
         self.persist(step, |durable| durable.fence = Some(claim.clone()));
     }
 
-    /// The log goes first, so that no position outlives the data.
-    pub(super) fn remove(&mut self, step: &mut Step<B>) {
-        self.discard_log(step);
-        self.durable.inherited = None;
-        self.doubt(step, Doubt::Uncertain, Extent::Data);
-        self.task = Some(Task::Remove);
-        step.emit(Effect::Remove);
-    }
-
-    fn discard_log(&mut self, step: &mut Step<B>) {
-        if self.history.take().is_some() {
-            step.emit(Effect::ResetLog { start: None, snapshot: None });
-            (self.durable.recorded, self.durable.dissent) = (None, None);
-            self.confirmed = None;
-        }
-    }
-
     pub(super) fn doubt(&mut self, step: &mut Step<B>, doubt: Doubt, extent: Extent) {
         self.forget_pending();
+        self.digest = None;
         self.extent = self.extent.max(Some(if self.history.is_some() { extent } else { Extent::Data }));
         self.persist(step, |durable| durable.doubt = Some(durable.doubt.map_or(doubt, |known| known.min(doubt))));
     }
@@ -253,10 +279,13 @@ impl<B: Clone> Local<B> {
 
     pub(super) fn inspected(&mut self, step: &mut Step<B>, applied: Option<Applied>) {
         self.inspection = Inspection::None;
-        let doubted = self.doubted().filter(|doubted| doubted.extent <= Extent::LogEnd);
-        let Some((applied, doubted)) = applied.zip(doubted) else { return };
-        if applied.shows_loss() {
-            self.doubt(step, Doubt::Diverged, Extent::Data);
+        let Some(applied) = applied else { return };
+        let Some(doubted) = self.doubted() else { return self.adopt(step, applied.stored) };
+        if doubted.extent > Extent::LogEnd {
+            // An operator may have put the service's data back.
+            self.provenance.data_end = self.provenance.data_end.and(applied.loss());
+        } else if let Some(position) = applied.loss() {
+            self.lost_writes(step, position);
         } else if let Some(position) = applied.position(doubted.log_head) {
             self.inspection = Inspection::Found(position);
             if position != doubted.log_head {
@@ -292,29 +321,15 @@ impl<B: Clone> Local<B> {
 
     /// Its log counts from now on, with its own response if it has dissented.
     pub(super) fn end_doubt(&mut self, step: &mut Step<B>) {
+        // What the log has lost cannot show that the service has lost nothing.
+        if self.extent > Some(Extent::NextWrite) {
+            self.provenance.checked_in = None;
+        }
+        self.provenance.is_disputing = false;
+        self.digest = None;
         self.extent = None;
         self.inspection = Inspection::None;
         self.persist(step, |durable| (durable.doubt, durable.dissent) = (None, None));
-    }
-
-    /// Declares the data, as it is, to be at this position.
-    pub(super) fn reset(
-        &mut self,
-        step: &mut Step<B>,
-        position: Position,
-        snapshot: Option<u64>,
-        requests_since: Timestamp,
-    ) {
-        // A crash between these steps must not leave a position that counts, with the wrong `requests_since`.
-        if self.durable.doubt.is_none() || self.extent < Some(Extent::Unconfirmed) {
-            self.doubt(step, Doubt::Uncertain, Extent::Unconfirmed);
-        }
-        step.emit(Effect::ResetLog { start: Some(position), snapshot });
-        self.history = Some(History::new(position));
-        self.confirmed = None;
-        self.durable.inherited = None;
-        self.durable.requests_since = requests_since;
-        self.end_doubt(step);
     }
 
     /// Queues the entries that continue the log. Those that the service has applied already are only logged.
@@ -364,6 +379,7 @@ impl<B: Clone> Local<B> {
             self.persist(step, |durable| durable.is_unsynced = true);
         }
         self.mark_unsynced(step);
+        self.digest = None;
         step.emit(Effect::LogIntent);
         step.emit(Effect::Execute { request, is_replay: matches!(task, Task::Replay(_)) });
         self.task = Some(task);
@@ -378,6 +394,7 @@ impl<B: Clone> Local<B> {
         );
         history.push(entry.position);
         self.mark_unsynced(step);
+        self.note_entry(step, &entry);
         step.emit(Effect::LogEntry(entry));
     }
 
@@ -422,35 +439,11 @@ impl<B: Clone> Local<B> {
     }
 
     fn diverge(&mut self, step: &mut Step<B>, entry: Entry<B>, extent: Extent) {
+        // A settlement differs only by a write that has failed.
+        self.provenance.is_disputing =
+            entry.write.as_ref().is_some_and(|write| (self.purpose)(&write.request) != Purpose::Settlement);
         self.doubt(step, Doubt::Diverged, extent);
         entry.write.into_iter().for_each(|write| step.emit(Effect::Diverged(write.request)));
-    }
-
-    /// Begins an import. Until it has succeeded, the data is the old or the new one.
-    pub(super) fn import(&mut self, step: &mut Step<B>, ticket: u64, header: SnapshotHeader) {
-        self.durable.dissent = None;
-        self.doubt(step, Doubt::Uncertain, Extent::Unconfirmed);
-        let requests_since = Timestamp(step.now.0.saturating_sub(header.requests_for));
-        self.task =
-            Some(Task::Import { ticket, position: header.position, requests_since, repository: self.repository() });
-        step.emit(Effect::Import(ticket));
-    }
-
-    pub(super) fn imported(&mut self, step: &mut Step<B>, has_succeeded: bool) {
-        let running = self.task.take_if(|task| matches!(task, Task::Import { .. }));
-        let Some(Task::Import { ticket, position, requests_since, repository }) = running else { return };
-        if has_succeeded && repository == self.repository() {
-            self.reset(step, position, Some(ticket), requests_since);
-        } else {
-            step.emit(Effect::DropSnapshot(ticket));
-            self.crashed(step);
-        }
-    }
-
-    pub(super) fn trim(&mut self, step: &mut Step<B>, index: u64) {
-        if let Some(start) = self.history.as_mut().and_then(|history| history.trim(index)) {
-            step.emit(Effect::TrimLog(start));
-        }
     }
 
     pub(super) fn assert_invariants(&self) {
@@ -468,7 +461,7 @@ impl<B: Clone> Local<B> {
                 assert!(is_in_doubt && self.extent >= Some(Extent::Unconfirmed), "no position outlives its data");
                 assert!(!self.inspection.is_pending(), "no data is replaced beside an earlier handler");
             }
-            Some(Task::Find(_) | Task::Export(_)) | None => {}
+            Some(Task::Find(_) | Task::Export(_) | Task::Keep(..) | Task::Digest) | None => {}
         }
     }
 
