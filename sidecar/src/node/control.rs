@@ -182,6 +182,9 @@ impl Session<'_> {
                     send(&outgoing, &SidecarMessage::Holdings(id, found)).map_err(std::io::Error::other)
                 });
             }
+            SupervisorMessage::AcceptLoss(path, id, claim) => {
+                self.spawn(id, async move { node.engine.accept_loss(&path, claim).await });
+            }
             SupervisorMessage::Needed(path) => node.engine.mark_needed(&path),
             SupervisorMessage::Checked(check) => self.end_check(check, CheckResult::Passed)?,
             SupervisorMessage::CheckFailed(check) => self.end_check(check, CheckResult::Failed)?,
@@ -262,6 +265,7 @@ impl Session<'_> {
 
         let mut details = Box::new(node.engine.details());
         node.membership.identity.describe(&mut details);
+        details.accepts_loss = true;
         details.runs_commands = node.engine.parts.service.snapshots.runs_commands();
         details.programs = node.front.as_ref().map(|front| front.report());
         details.certificate_expiry.clone_from(&node.certificate_expiry.borrow());
