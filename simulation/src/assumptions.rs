@@ -2,13 +2,14 @@
 
 use crate::{
     client::{list, put},
+    disk::Disk,
     faults::World,
     identities::{Played, insist},
     node::lock,
     records::Ending,
 };
 use quorate::{rules::election::Target, store::ChangeFeed as _};
-use std::{fs, os::unix::fs::FileExt as _, time::Duration};
+use std::{fs, io, os::unix::fs::FileExt as _, time::Duration};
 use tokio::time::sleep;
 
 /// How long a call may take.
@@ -37,6 +38,15 @@ pub(crate) enum Violation {
     PowerCut { node: usize },
     /// Another write has the id of an acknowledged one.
     ReusedId,
+}
+
+/// What a node returns with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Harm {
+    EmptyDisk,
+    /// That of the begin of the phase.
+    OlderDisk,
+    MissingLog,
 }
 
 impl Violation {
@@ -69,6 +79,37 @@ impl World {
         self.change_habits(node, |habits| habits.is_ambiguous = true);
         sleep(lasting).await;
         self.change_habits(node, |habits| habits.is_ambiguous = false);
+    }
+
+    /// The disk that a node will return with. `None`: its own, without the log.
+    pub(crate) fn prepare_disk(&self, node: usize, harm: Harm) -> io::Result<Option<Disk>> {
+        let node = &mut lock(&self.nodes)[node - 1];
+        let folder = node.next_folder();
+        match harm {
+            Harm::EmptyDisk => Disk::empty(folder).map(Some),
+            Harm::OlderDisk => node.disk.copy(folder).map(Some),
+            Harm::MissingLog => Ok(None),
+        }
+    }
+
+    pub(crate) async fn lose_data(
+        &self,
+        node: usize,
+        replacement: io::Result<Option<Disk>>,
+        away: Duration,
+    ) -> io::Result<()> {
+        self.records.count("data losses during other faults");
+        self.stop_node(node)?;
+        {
+            let disk = &mut lock(&self.nodes)[node - 1].disk;
+            match replacement? {
+                Some(other) => *disk = Disk { boot: disk.boot + 1, ..other },
+                None => fs::remove_dir_all(disk.folder.join("log"))?,
+            }
+        }
+        sleep(away).await;
+        self.start_node(node);
+        Ok(())
     }
 
     fn change_habits(&self, node: usize, change: impl FnOnce(&mut Habits)) {

@@ -245,6 +245,8 @@ impl World {
     }
 
     async fn step(&self, step: &Step) {
+        let replacement =
+            if let Event::LoseData(node, harm) = step.what { self.prepare_disk(node, harm) } else { Ok(None) };
         sleep(step.at).await;
         self.network.stir();
         self.say(format!("{}: {:?} for {:?}", step.number, step.what, step.lasting));
@@ -294,6 +296,11 @@ impl World {
             Event::CopyRace { repository, supervisor } => self.race_copies(repository, supervisor).await,
             Event::MixUpAddresses => self.mix_up_addresses(step.lasting).await,
             Event::AmbiguousStatuses(number) => self.send_ambiguous_statuses(number, step.lasting).await,
+            Event::LoseData(node, _) => {
+                if let Err(error) = self.lose_data(node, replacement, step.lasting).await {
+                    self.records.broken(format_args!("the disk of g{node} cannot be replaced: {error}"));
+                }
+            }
             Event::Remove => self.remove_and_create().await,
             Event::Placement(change) => self.change_placement(change, step.lasting).await,
             Event::DatabaseDown => self.stop_database(step.lasting).await,

@@ -1,7 +1,7 @@
 //! What goes wrong in a history, and what operators do meanwhile: drawn from the seed before it begins.
 
 use crate::{
-    assumptions::{Habits, Violation},
+    assumptions::{Habits, Harm, Violation},
     identities::Confusion,
     network::Machine,
     placement::Change,
@@ -124,6 +124,8 @@ pub(crate) enum Event {
     MixUpAddresses,
     /// Only with sidecars.
     AmbiguousStatuses(usize),
+    /// A sidecar loses data whatever else goes wrong, and no operator helps. At most once in a history, so each write keeps a replica.
+    LoseData(usize, Harm),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,6 +230,15 @@ impl Plan {
         if has_sidecars && random.u8(..4) == 0 {
             let loss = Loss::Violation(Violation::of(&mut random, nodes, habits));
             phases.insert(1, Phase { steps: Vec::new(), loss: Some((number + 5, loss)), away: Duration::ZERO });
+        }
+        // A repository that is created again, or whose replicas move, can have a write on one node only.
+        let has_removal = phases.iter().flat_map(|phase| &phase.steps).any(|step| step.what == Event::Remove);
+        if has_sidecars && !has_moves && !has_removal && phases[0].loss.is_none() {
+            let harm = [Harm::EmptyDisk, Harm::OlderDisk, Harm::MissingLog][random.usize(..3)];
+            let what = Event::LoseData(random.usize(1..=nodes), harm);
+            let other = &phases[0].steps[0];
+            let at = other.at + other.lasting.min(Duration::from_millis(random.u64(0..1_000)));
+            phases[0].steps.push(Step { number: number + 6, at, lasting: lasting(&mut random), what });
         }
         Plan {
             habits,
