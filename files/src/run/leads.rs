@@ -177,6 +177,10 @@ impl Task {
         let mut retry = RETRY;
         loop {
             let Err(end) = self.run_once(&mut retry).await;
+            // A run can fail between the order to forget a removed repository and its fence.
+            if matches!(end, End::Fenced(Claim { primary: None, .. })) {
+                self.leads.forget_failure(&self.path);
+            }
             let is_last = matches!(end, End::Fenced(_) | End::NoQuorum | End::Stopped);
             if is_last || matches!(end, End::Failed(_)) {
                 self.state.send_replace(State::Stopped(end));

@@ -102,7 +102,7 @@ pub(super) struct Sidecar {
     /// The rate per second of all snapshots that this node sends, and that of its replay to replicas out of sync
     #[arg(long, value_name = "MIB", default_value = "100", value_parser = mebibytes, help_heading = "Tuning")]
     snapshot_rate: NonZeroU64,
-    /// How often repositories in use are verified, which pauses their writes. 0s: never
+    /// How often repositories in use are verified, which pauses their writes. With --files: how often each replica is scrubbed. 0s: never
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = humantime::parse_duration, help_heading = "Tuning")]
     verify_every: Duration,
     /// How long a digest may take when replicas are compared after a write, which pauses the next one. 0s: no such samples

@@ -7,7 +7,7 @@ use crate::{
     service::Method,
     world::{World, ms},
 };
-use quorate_sidecar::protocol::{CallId, Claim, Input, State};
+use quorate_sidecar::protocol::{CallId, Claim, Input, Retry, State};
 
 fn write(takes: u64) -> Wish {
     Wish::Write { method: Method::Append, takes: ms(takes) }
@@ -302,4 +302,16 @@ fn a_replica_that_was_dropped_during_a_read_and_has_lost_its_log_catches_up_with
     world.completes(READ, ms(500)).unwrap();
     assert!(!world.is_in_sync(2));
     assert!(world.run_until(ms(10_000), |world| world.is_in_sync(2)));
+}
+
+#[test]
+fn a_retry_from_before_a_restore_is_not_executed_because_the_backup_may_have_its_write() {
+    let mut world = cluster();
+    world.completes(Wish::Write { method: Method::Restore, takes: ms(1) }, ms(100)).unwrap();
+    let call = world.number();
+    world.records.began(call, world.claim().repository);
+    let route = world.database.routes.last().unwrap().clone();
+    world.deliver_late(call, route, Some(Retry { age: ms(1_000), crashes: 0 }));
+    world.run_for(ms(100));
+    assert!(!world.nodes[0].disk.data.values.contains(&call));
 }

@@ -376,6 +376,8 @@ impl<B: Clone> Local<B> {
         if (self.purpose)(&request) == Purpose::Restore {
             // The service's position does not show whether a restore was applied.
             self.extent = Some(Extent::Unconfirmed);
+            // The backup may be that of another repository, with writes that this request table lacks.
+            self.durable.requests_since = step.now;
             self.persist(step, |durable| durable.is_unsynced = true);
         }
         self.mark_unsynced(step);
