@@ -183,6 +183,10 @@ pub enum Error {
         /// One such node.
         storage: Storage,
     },
+    /// The replicas of a repository cannot change yet: these nodes were not compared with the database since it may have gone back. Start
+    /// them, or give their writes up with [`Supervisor::authoritative_set`](crate::Supervisor::authoritative_set).
+    #[error("the repository keeps its replicas: {}", crate::rules::placement::Delay::Uncompared(.0.clone()))]
+    Uncompared(Vec<Storage>),
     /// Sidecars have data at the path of a new repository, and an operator must say what becomes of it.
     #[error("there is data of {path} on {}: {advice}", storages.iter().map(Storage::as_str).collect::<Vec<_>>().join(", "))]
     DataExists {
@@ -284,6 +288,7 @@ impl Error {
             | Error::Sidecar { .. }
             | Error::BeingErased { .. }
             | Error::DataExists { .. }
+            | Error::Uncompared(_)
             | Error::StaleEpoch(_)
             | Error::DatabaseBehind(_)
             | Error::Refused(_)
@@ -332,6 +337,7 @@ impl Error {
             Error::Unsupported(_) => "unsupported",
             Error::BeingErased { .. } => "being_erased",
             Error::DataUnreported { .. } => "data_unreported",
+            Error::Uncompared(_) => "uncompared",
             Error::DataExists { .. } => "data_exists",
             Error::Sidecar { .. } => "sidecar_failed",
             Error::Stopped => "stopped",

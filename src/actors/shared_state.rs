@@ -136,6 +136,8 @@ pub struct SharedState {
     pub(crate) writes: watch::Sender<BTreeMap<NodeId, WriteRecords>>,
     /// The comparison of the database with its nodes' records.
     pub(crate) comparison: watch::Sender<DatabaseComparison>,
+    /// The nodes that were compared since the database may last have gone back, each with the era of its comparison.
+    pub(crate) compared_in: watch::Sender<BTreeMap<NodeId, Era>>,
     /// The nodes for whose first probes the start waits.
     pub(crate) unprobed: watch::Sender<BTreeSet<NodeId>>,
     /// Whether the start still waits, at last for the comparison. Nothing may be elected before: the database may be a backup.
@@ -176,6 +178,7 @@ impl SharedState {
             epoch_logs: EpochLogs::default(),
             writes: watch::Sender::default(),
             comparison: watch::Sender::default(),
+            compared_in: watch::Sender::default(),
             unprobed: watch::Sender::default(),
             is_starting: watch::Sender::new(false),
             labels: watch::Sender::default(),
@@ -219,9 +222,14 @@ impl SharedState {
     /// The healthy nodes that this supervisor reaches, and that know nothing which the database has forgotten.
     pub(super) fn compared_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes = &self.quorum_healthy() & &**self.local.borrow();
-        let compared = self.comparison.borrow();
-        nodes.retain(|node| self.epoch_logs.of(node).is_none() || compared.nodes.contains_key(node));
+        nodes.retain(|node| self.is_compared(node));
         nodes
+    }
+    /// Whether the present database has all that this node's records say. A node without a fence has none.
+    pub(crate) fn is_compared(&self, node: &NodeId) -> bool {
+        let era = *self.era.borrow();
+        let is_current = self.compared_in.borrow().get(node).is_some_and(|compared| Some(*compared) == era);
+        is_current || self.epoch_logs.of(node).is_none()
     }
     /// The revision of the last published consensus.
     #[must_use]

@@ -162,6 +162,7 @@ impl Repository {
     pub(super) fn record_forgotten(&mut self, forgotten: &Forgotten) -> Option<Option<Storage>> {
         if let Some((latest, storages)) = forgotten.latest_write()
             && self.generation <= Some(latest)
+            && forgotten.expected.is_none_or(|expected| self.generation == Some(expected))
         {
             self.generation = Some(latest);
             self.replicas.extend(storages.into_iter().map(|storage| (storage, latest)));

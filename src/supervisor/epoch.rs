@@ -80,7 +80,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Reads the last epoch that the database has issued, and publishes its era.
     pub(super) async fn epochs_given(&self) -> Result<Given, Error> {
         let given = self.within(self.inner.store.epochs_given()).await?;
-        self.inner.shared.era.send_replace(Some(given.era));
+        self.inner.shared.era.send_if_modified(|known| known.replace(given.era) != Some(given.era));
         Ok(given)
     }
 

@@ -43,6 +43,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         }
         let assigned = facts.assignments.iter().cloned().collect();
         check_removal(&facts, &assignment::hosts(&self.configured(&facts.virtual_storage), &assigned), storage)?;
+        self.ensure_compared(&facts).await?;
         let storage = storage.clone();
         match (scope, handle) {
             (RemovalScope::RecordOnly, _) => Ok(facts),

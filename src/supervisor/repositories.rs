@@ -183,8 +183,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     }
 
     /// Marks a replica for deletion, so that it can no longer be elected. Errors: [`Error::Refused`] with `IsPrimary`,
-    /// `ReplicaNotFound` or `DeletionPending`.
+    /// `ReplicaNotFound` or `DeletionPending`; [`Error::Uncompared`].
     pub async fn replica_mark(&self, repository: RepositoryId, storage: &Storage) -> Result<(), Error> {
+        self.ensure_compared_by_id(repository).await?;
         self.change(|| self.inner.store.replica_mark(repository, storage)).await
     }
 
@@ -197,6 +198,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         storage: &Storage,
     ) -> Result<(), Error> {
         self.ensure_database_current()?;
+        self.ensure_compared_by_id(repository).await?;
         self.change(|| self.inner.store.replica_delete(repository, fence, storage)).await
     }
 
@@ -232,6 +234,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         expected: FactsVersion,
         assignments: &BTreeSet<Storage>,
     ) -> Result<(), Error> {
+        self.ensure_compared_by_id(repository).await?;
         let replace = || self.inner.store.assignments_replace(repository, expected, assignments);
         self.invalidating(repository, replace).await
     }
@@ -247,8 +250,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Sets how many storages should have a replica, and returns them. The primary is always among them; storages with newer data stay, and
     /// new replicas are spread over zones. Assignments to storages that are not configured stay, and do not count. Errors:
-    /// [`Error::VirtualStorageNotFound`], [`Error::RepositoryNotFound`], [`Error::ReplicationFactor`], [`Error::Contended`]; nothing
-    /// was changed then.
+    /// [`Error::VirtualStorageNotFound`], [`Error::RepositoryNotFound`], [`Error::ReplicationFactor`], [`Error::Contended`],
+    /// [`Error::Uncompared`]; nothing was changed then.
     pub async fn replication_factor_set(&self, target: &Target, factor: u32) -> Result<BTreeSet<Storage>, Error> {
         self.assign(target, factor, true).await
     }
@@ -273,6 +276,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                     (&data, &self.labels().zones_of(&facts.virtual_storage), &self.shunned(&facts.virtual_storage));
                 assignment::choose(factor, &configured, &assigned, facts.primary.as_ref(), known, random())?
             };
+            self.ensure_compared(&facts).await?;
             for storage in
                 planned.iter().filter(|storage| !facts.assignments.is_empty() && !facts.assignments.contains(storage))
             {

@@ -25,6 +25,7 @@ mod name_resolution;
 mod nodes;
 mod notifier;
 mod observability;
+mod older_database;
 mod outages;
 mod panics;
 mod placement;

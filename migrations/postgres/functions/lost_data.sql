@@ -93,10 +93,12 @@ DECLARE
 BEGIN
     -- In order of id, as every writer locks repositories.
     FOR one IN SELECT * FROM json_to_recordset(wanted)
-               AS w (id bigint, generation bigint, storages json, writes json, epoch bigint, "primary" text) ORDER BY id LOOP
+               AS w (id bigint, generation bigint, expected bigint, storages json, writes json, epoch bigint, "primary" text)
+               ORDER BY id LOOP
         SELECT * INTO held FROM repositories WHERE repository_id = one.id FOR NO KEY UPDATE;
         CONTINUE WHEN NOT FOUND;
-        has_write := coalesce(one.generation >= coalesce(held.generation, -1), false);
+        has_write := coalesce(one.generation >= coalesce(held.generation, -1), false)
+            AND (one.expected IS NULL OR one.expected IS NOT DISTINCT FROM held.generation);
         has_election := coalesce(one.epoch > coalesce(held.primary_epoch, 0), false);
         IF has_write THEN
             UPDATE repositories SET generation = one.generation

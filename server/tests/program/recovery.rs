@@ -278,3 +278,34 @@ fn a_service_moves_from_the_library_to_sidecars() {
     site.assert_complete("s2", &tenants);
     until("no loss is reported", || site.ask("s2", "dataloss").0 == 0);
 }
+
+#[test]
+fn no_replica_moves_off_the_nodes_whose_writes_a_restored_database_lacks() {
+    let site = site(None);
+    let tenants = site.add_tenants("s1", 1);
+    add_fourth_node(&site);
+    site.change("s1", "switchover tenant-0 --to=g1");
+    site.write("s1", &tenants, "on all nodes");
+    site.until_in_sync("s1");
+    site.stop("s1");
+    fs::copy(site.path("s1.db"), site.path("backup.db")).unwrap();
+
+    site.kill("g3");
+    site.supervisor("s1");
+    site.write("s1", &tenants, "without g3");
+    site.stop("s1");
+    site.kill("g1");
+    site.kill("g2");
+    fs::copy(site.path("backup.db"), site.path("s1.db")).unwrap();
+
+    site.sidecar("g3");
+    site.supervisor("s1");
+    site.change("s1", "repair");
+    until("g3 is elected", || site.ask("s1", "primary tenant-0").1.starts_with("g3"));
+    site.until_says("s1", "repo move tenant-0 --from=g1 --to=g4 --yes --reason=test", "waits for g1, g2");
+    site.sidecar("g1");
+    site.sidecar("g2");
+    site.assert_complete("s1", &tenants);
+    site.until_in_sync("s1");
+    assert!(!site.ask("s1", "check").1.contains("are lost"));
+}

@@ -22,6 +22,7 @@ use actix::prelude::*;
 use comparison::Comparison;
 use logs::LogKeeper;
 use std::{
+    collections::BTreeMap,
     future::{Future, pending},
     sync::Arc,
     time::Duration,
@@ -111,6 +112,7 @@ impl StaleDatabaseDetectorConfig {
         let mut consensus = shared.consensus.subscribe();
         // A new era raises the revision of the settings.
         let mut settings = shared.settings.subscribe();
+        let mut era = shared.era.subscribe();
         let (mut registered, mut away) = (None, false);
         loop {
             let incarnation = voter.borrow_and_update().as_ref().map(|voter| voter.incarnation);
@@ -118,7 +120,13 @@ impl StaleDatabaseDetectorConfig {
             // The first registration is no sign of another database: what was compared before it still holds.
             let is_new = registered.is_some() && incarnation.is_some() && incarnation != registered;
             registered = incarnation.or(registered);
-            if connection.is_new() || is_new || (away && !silent) || settings.has_changed().unwrap_or(false) {
+            if connection.is_new() || is_new || (away && !silent) {
+                // A backup may have been restored without a new era.
+                shared.compared_in.send_modify(BTreeMap::clear);
+                settings.mark_changed();
+            }
+            let is_another_era = comparison.is_of_another_era(*era.borrow_and_update());
+            if is_another_era || settings.has_changed().unwrap_or(false) {
                 reports.forget();
                 comparison.forget();
             }
@@ -139,6 +147,7 @@ impl StaleDatabaseDetectorConfig {
                     _ = complaint.changed() => {}
                     _ = local.changed() => {}
                     _ = consensus.changed() => {}
+                    _ = era.changed() => {}
                     _ = settings.changed() => settings.mark_changed(),
                     () = connection.changed() => {}
                 },

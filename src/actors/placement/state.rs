@@ -48,6 +48,8 @@ impl Failed {
 pub(crate) struct Failures {
     pub(crate) targets: FailedTargets,
     pub(crate) plan: Option<Failed>,
+    /// Why the last plan has left moves out.
+    pub(crate) withheld: Vec<String>,
     /// By the id of the move.
     pub(crate) steps: BTreeMap<i64, Failed>,
     /// The step that each move had to make at the last report, and since when.

@@ -7,7 +7,7 @@
 //! may have been replaced, the nodes' latest records are compared with it.
 //!
 //! If another primary was elected before the nodes with the write answered, the write is lost: the database counts the new
-//! primary's writes instead. That is reported, not corrected.
+//! primary's writes instead. That is reported, not corrected. Sidecars record more, and `overtaken` has their rule.
 //!
 //! A node that deletes a replica which has moved away records a [`tombstone`] first. Otherwise a database that has forgotten the move would take
 //! the empty node for up to date, as long as the others are down or unknown to it.
@@ -31,7 +31,7 @@ pub fn tombstone(of: RepositoryId) -> RepositoryId {
 }
 
 /// The repository, if this is the id of its tombstone.
-fn buried(id: RepositoryId) -> Option<RepositoryId> {
+pub(super) fn buried(id: RepositoryId) -> Option<RepositoryId> {
     (id.0 >= TOMBSTONE).then_some(RepositoryId(id.0 ^ TOMBSTONE))
 }
 
@@ -247,7 +247,7 @@ impl RecordedRepository {
         self.epoch < Some(*epoch) || is_reissued
     }
 
-    fn up_to_date(&self) -> impl Iterator<Item = &Storage> {
+    pub(crate) fn up_to_date(&self) -> impl Iterator<Item = &Storage> {
         self.replicas.iter().filter(|(_, known)| Some(**known) == self.generation).map(|(storage, _)| storage)
     }
 
@@ -277,6 +277,9 @@ pub struct Forgotten {
     pub lost: BTreeSet<Storage>,
     /// A generation that a replica lacks which the database has as up to date, because it was deleted.
     pub(crate) tombstone: Option<Generation>,
+    /// If set, the writes are restored only while the repository has this generation.
+    #[doc(hidden)]
+    pub expected: Option<Generation>,
 }
 
 /// The parts of a node's records that the database does not know. Repositories that are not `recorded` were deleted, or
@@ -334,6 +337,7 @@ impl Forgotten {
     pub fn merge(&mut self, other: Forgotten) {
         self.writes.extend(other.writes);
         self.lost.extend(other.lost);
+        self.expected = self.expected.or(other.expected);
         self.tombstone = self.tombstone.max(other.tombstone);
         let epoch = |election: &Option<(Epoch, Storage)>| election.as_ref().map(|(epoch, _)| *epoch);
         if epoch(&other.election) > epoch(&self.election) {

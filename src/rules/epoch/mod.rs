@@ -9,6 +9,8 @@
 pub mod forgotten;
 #[doc(hidden)]
 pub mod log;
+#[cfg(feature = "runtime")]
+pub(crate) mod overtaken;
 #[doc(hidden)]
 pub mod reports;
 #[cfg(feature = "postgres")]

@@ -8,6 +8,7 @@
 //! | `schedule` | when the mover takes a `survey`, plans, and makes which steps |
 //! | `failures` | when a move whose copy fails takes another target |
 //! | `throttle` | when the next move may start |
+//! | `uncompared` | whether replicas may change while the database may be an older one |
 //! | `settings` | what operators can change, and whether dead nodes are rebuilt now |
 
 #[cfg(feature = "runtime")]
@@ -24,6 +25,8 @@ mod step;
 #[cfg(feature = "runtime")]
 mod survey;
 mod throttle;
+#[cfg(feature = "runtime")]
+pub(crate) mod uncompared;
 
 #[doc(hidden)]
 pub use plan::{Goal, PlacementFacts, plan};

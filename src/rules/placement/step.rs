@@ -106,6 +106,12 @@ pub enum Delay {
     /// The source is the primary, and stays so.
     #[error("no other replica can become the primary: all are draining, or have priority 0")]
     NoSuccessor,
+    /// These nodes were not compared with the database since it may have gone back, and too few others were.
+    #[error(
+        "it waits for {}, which may have writes that the database has forgotten; `quorate accept-dataloss` gives those up",
+        .0.iter().map(Storage::as_str).collect::<Vec<_>>().join(", ")
+    )]
+    Uncompared(Vec<Storage>),
 }
 
 impl Delay {

@@ -4,8 +4,9 @@ use super::{
     Delay, MoveReason, NodeCondition, NodeConditions, PlacementSettings, Step, StoredMove,
     failures::{FailedCopies, gives_up, has_alternative},
     next_step,
+    uncompared::Uncompared,
 };
-use crate::rules::ids::{NodeId, RepositoryId, VirtualStorage};
+use crate::rules::ids::{NodeId, RepositoryId, Storage, VirtualStorage};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,6 +23,8 @@ pub(crate) struct Survey {
     pub(crate) has_requested_moves: bool,
     /// The copies of running moves that keep failing.
     pub(crate) failing: FailedCopies,
+    /// Only the virtual storages with a node that was not compared with the database.
+    pub(crate) uncompared: BTreeMap<VirtualStorage, Uncompared>,
 }
 
 impl StoredMove {
@@ -44,6 +47,11 @@ impl Survey {
         let stored = StoredMove { has_deletion: false, ..stored.clone() };
         let watermark = self.settings.watermark;
         let step = next_step(&stored, nodes, watermark);
+        if matches!(step, Step::Start(_) | Step::Unassign | Step::Wait(Delay::CatchUp(_)))
+            && let Some(awaited) = self.awaited_by(&stored)
+        {
+            return Step::Wait(Delay::Uncompared(awaited));
+        }
         if matches!(step, Step::Wait(Delay::CatchUp(_)))
             && self.is_failing(&stored)
             && gives_up(&stored, nodes, watermark)
@@ -51,6 +59,31 @@ impl Survey {
             return next_step(&StoredMove { is_cancelled: true, ..stored }, nodes, watermark);
         }
         step
+    }
+
+    fn awaited_by(&self, stored: &StoredMove) -> Option<Vec<Storage>> {
+        let repository = stored.repository.as_ref()?;
+        let learner = stored.planned.to.as_ref().filter(|to| !repository.up_to_date.contains(*to));
+        let assigned = repository.assigned.iter().filter(|host| Some(*host) != learner);
+        self.awaited(&stored.virtual_storage, assigned, &repository.up_to_date)
+    }
+
+    /// The nodes that the moves of a repository wait for. Plans do not know whether an outdated replica has lost its disk, so it counts as
+    /// compared only once it has caught up.
+    pub(crate) fn awaited<'a>(
+        &self,
+        of: &VirtualStorage,
+        assigned: impl Iterator<Item = &'a Storage>,
+        in_sync: &BTreeSet<Storage>,
+    ) -> Option<Vec<Storage>> {
+        let uncompared = self.uncompared.get(of)?;
+        let nodes = self.nodes.get(of)?;
+        let is_configured = |storage: &&Storage| nodes.get(*storage).is_some_and(|node| node.is_configured);
+        let mut members: BTreeSet<Storage> = assigned.filter(is_configured).cloned().collect();
+        if members.is_empty() {
+            members.extend(nodes.keys().filter(is_configured).cloned());
+        }
+        uncompared.awaited(&members, in_sync, in_sync)
     }
 
     pub(crate) fn has_other_target(&self, stored: &StoredMove) -> bool {
@@ -77,6 +110,12 @@ impl Survey {
             node.space = None;
             node.is_freeing = false;
         }
-        Self { settings: self.settings.clone(), is_paused: self.is_paused, nodes, ..Self::default() }
+        Self {
+            settings: self.settings.clone(),
+            is_paused: self.is_paused,
+            nodes,
+            uncompared: self.uncompared.clone(),
+            ..Self::default()
+        }
     }
 }

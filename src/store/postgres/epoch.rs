@@ -109,6 +109,7 @@ impl EpochLogStore for PostgresStore {
                     "id": repository,
                     "generation": write.as_ref().map(|(generation, _)| generation),
                     "storages": write.as_ref().map(|(_, storages)| storages),
+                    "expected": one.expected,
                     "writes": one.writes,
                     "epoch": one.election.as_ref().map(|(epoch, _)| epoch.to_i64()),
                     "primary": one.election.as_ref().map(|(_, primary)| primary),

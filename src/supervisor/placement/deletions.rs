@@ -117,6 +117,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Has a node record a generation that it lacks. Those that have it record it first, so that it can be restored from them.
     async fn leave_tombstone(&self, primary: &Primary, id: RepositoryId, on: &Storage) -> Result<(), TransferError> {
         let facts = self.repository(&Target::Id(id)).await?.facts;
+        self.ensure_compared(&facts).await?;
         let generation = facts.generation.filter(|_| facts.epoch == primary.epoch).ok_or(Error::Contended)?;
         let (buried, down) =
             (Primary { repository: Some(tombstone(id)), ..primary.clone() }, self.down(&facts.virtual_storage));

@@ -178,6 +178,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let mut stalled: Vec<_> = of_plan
             .map(|failed| format!("Planning moves has failed {} times: {}", failed.attempts, failed.error))
             .collect();
+        if is_planning {
+            stalled.extend_from_slice(&failures.withheld);
+        }
 
         let avoided = |(node, _): (NodeId, _)| {
             let (_, FailedCopy { attempts, error }) = failures.targets.of(&node).next()?;

@@ -7,6 +7,7 @@
 //! | `planning` | collects the facts for a plan, and stores its moves |
 //! | `steps` | the operations of the mover: its plans, and the steps of moves |
 //! | `deletions` | erases repositories, and has a node delete data |
+//! | `uncompared` | holds changes back while the database may be an older one |
 //! | `failures` | finds the moves that make no progress |
 //! | `report`, `history` | what operators see |
 
@@ -18,6 +19,7 @@ mod nodes;
 mod planning;
 mod report;
 mod steps;
+mod uncompared;
 
 pub use nodes::with_stored_nodes;
 pub use report::{MoveProgress, MoveState, NodeUsage, PlacementReport};
@@ -174,6 +176,10 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             };
             nodes.entry(node.virtual_storage).or_default().insert(node.storage, condition);
         }
+        let mut uncompared = BTreeMap::new();
+        for of in nodes.keys() {
+            uncompared.extend(self.uncompared(of).await?.map(|found| (of.clone(), found)));
+        }
         let is_requested = |reason| matches!(reason, MoveReason::Operator | MoveReason::Factor);
         Ok(Survey {
             settings: records.settings.clone(),
@@ -183,6 +189,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             waiting: records.moves.iter().filter(|count| !count.has_started).map(|count| count.reason).collect(),
             has_requested_moves: records.moves.iter().any(|count| is_requested(count.reason)),
             failing,
+            uncompared,
         })
     }
 }

@@ -83,11 +83,12 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             self.plan(&survey, of, Wanted { factor: Some((repositories, factor)), ..Wanted::default() }).await?;
         self.ensure_placed(&planned).await?;
         planned.moves.retain(|one| one.reason == MoveReason::Factor);
-        Ok(planned)
+        let withheld = self.withhold_moves(&survey, of, &mut planned.moves).await?;
+        withheld.map_or(Ok(planned), |why| Err(PlacementError::Refused(why)))
     }
 
     /// Returns the move of one replica, for [`Supervisor::start_moves`]. Changes nothing. Errors: [`PlacementError::Refused`] if it could
-    /// not start now, [`Error::RepositoryNotFound`], [`Error::NodeNotFound`].
+    /// not start now, [`Error::Uncompared`], [`Error::RepositoryNotFound`], [`Error::NodeNotFound`].
     pub async fn plan_move(&self, target: &Target, from: &Storage, to: &Storage) -> Result<Move, PlacementError> {
         let (survey, facts) = (self.survey().await?, self.repository(target).await?.facts);
         let (nodes, path) = (survey.of(&facts.virtual_storage)?, &facts.relative_path);
@@ -108,6 +109,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         } else if !facts.up_to_date().iter().any(|source| nodes.get(source).is_some_and(|node| node.is_up)) {
             return refused(Delay::NoSource.to_string());
         }
+        self.ensure_compared(&facts).await?;
         let sizes = timeout(SIZE_WAIT, self.sizes(&facts.virtual_storage)).await.ok().and_then(Result::ok);
         let bytes = sizes.and_then(|mut all| all.remove(&facts.repository)).unwrap_or(0);
         let (repository, copies) = (facts.repository, u32::try_from(hosts.len()).unwrap_or(u32::MAX));

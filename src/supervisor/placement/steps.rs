@@ -13,7 +13,10 @@ use crate::{
             schedule::{Advanced, Replan},
         },
     },
-    store::placement::{MoveChange, MoveStep},
+    store::{
+        Outcome,
+        placement::{MoveChange, MoveStep},
+    },
     supervisor::primaries::{Occasion, RunningWrite},
     telemetry,
 };
@@ -46,6 +49,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let mut plans = BTreeMap::new();
         let mut moves = BTreeMap::new();
         let mut handovers = BTreeMap::new();
+        let mut withheld = Vec::new();
         for (of, nodes) in &survey.nodes {
             let rebuild = settings.rebuild_halt(survey.is_paused, nodes).is_none();
             let (mut planned, error) =
@@ -54,11 +58,14 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                 *unmeasured = Some(error);
                 rebalance = false;
             }
+            withheld.extend(self.withhold_moves(&survey, of, &mut planned.moves).await?);
             moves.insert(of, mem::take(&mut planned.moves));
             handovers.insert(of, mem::take(&mut planned.handovers));
             plans.insert(of.clone(), planned);
         }
         self.inner.placement.unplaced.send_replace(plans);
+        let is_quiet = is_quiet && withheld.is_empty();
+        self.inner.placement.failures().withheld = withheld;
 
         moves.retain(|_, moves| !moves.is_empty());
         if !moves.is_empty() || !survey.waiting.is_empty() {
@@ -100,7 +107,19 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let mut changes = Vec::new();
         self.inner.placement.failures().expire_steps();
         advanced.failed = self.retarget_factor_moves(&mut steps).await;
-        let prepare = async |(stored, step)| (self.reclaim_and_prepare(&stored, &step).await, stored, step);
+        // The survey can be a second old, and the database may have been replaced since.
+        let changes_assignments = |step: &Step| matches!(step, Step::Start(_) | Step::Unassign);
+        let has_change = steps.iter().any(|(_, step)| changes_assignments(step));
+        let needs_check = has_change && !self.are_all_compared().await.unwrap_or(false);
+        let prepare = async |(stored, step): (StoredMove, Step)| {
+            if needs_check
+                && changes_assignments(&step)
+                && let Err(error) = self.ensure_compared_by_id(stored.planned.repository).await
+            {
+                return (Err(error), stored, step);
+            }
+            (self.reclaim_and_prepare(&stored, &step).await, stored, step)
+        };
         let mut prepared = stream::iter(steps).map(prepare).buffer_unordered(STEPS_MAX);
         while let Some((result, stored, step)) = prepared.next().await {
             let mut failures = self.inner.placement.failures();
@@ -130,7 +149,11 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         let mut has_progress = false;
         for batch in changes.chunks(STEPS_MAX) {
             self.ensure_database_current()?;
-            has_progress |= self.change(|| store.moves_advance(batch)).await? > 0;
+            // No retry in a new era: the steps were decided for the former database.
+            let Outcome::Done(made) = self.within(store.moves_advance(batch)).await? else {
+                return Err(Error::Contended);
+            };
+            has_progress |= made > 0;
             if batch.iter().any(|step| matches!(step.change, MoveChange::Start { .. })) {
                 self.inner.replications.claim_now();
             }

@@ -46,6 +46,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if !claim.primary.iter().chain([storage]).all(|storage| self.is_sidecar(&node(storage))) {
             return Err(Error::Unsupported("sidecars and other nodes cannot replicate to each other").into());
         }
+        self.ensure_may_catch_up(&facts, &node(storage)).await?;
 
         let path = facts.relative_path.to_string();
         let healthy = self.quorum_healthy();

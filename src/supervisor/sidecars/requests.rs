@@ -56,6 +56,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             RequestKind::Import { replica, replaces } => {
                 if self.replica_set(facts).hosts().any(|host| *host == replica) {
                     let replica = NodeId::new(node.virtual_storage.clone(), replica);
+                    self.ensure_may_catch_up(facts, &replica).await?;
                     self.inner.sidecars.order(&replica, path, Order::Import(claim, replaces));
                 }
                 return Ok(None);

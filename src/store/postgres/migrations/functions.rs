@@ -6,7 +6,7 @@
 //! name, parameters and result.
 
 /// Raised with every change of the text, as a test of this module demands.
-pub(super) const VERSION: i64 = 16;
+pub(super) const VERSION: i64 = 17;
 
 macro_rules! files {
     ($($name:literal),+) => {

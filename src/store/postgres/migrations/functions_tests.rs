@@ -2,7 +2,7 @@ use super::*;
 use std::{collections::BTreeSet, fmt::Write, path::Path};
 
 /// The text that belongs to `VERSION`.
-const CHECKSUM: u64 = 11_854_288_143_732_310_527;
+const CHECKSUM: u64 = 12_339_426_743_464_806_482;
 
 fn folder() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations/postgres"))
