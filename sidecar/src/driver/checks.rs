@@ -92,28 +92,26 @@ impl Driver {
     }
 
     pub(super) fn report_obstacle(&mut self, obstacle: &Obstacle) {
-        let Some(claim) = &self.durable.fence else { return };
+        let Some(id) = self.durable.fence.as_ref().map(|claim| claim.repository) else { return };
         let name = &self.parts.name;
         let list = |replicas: &BTreeSet<Storage>| Vec::from_iter(replicas.iter().map(Storage::as_str)).join(" and ");
+        let own = if self.durable.doubt.is_some() { "data is in doubt" } else { "disk may be an older one" };
+        let waits = format!("the primary's {own}, and it waits for in-sync replicas that could take over");
+        let accept = format!("To go on with the data of {name}, run `quorate accept-dataloss --id {id} --keep {name}`");
         let why = match obstacle {
-            Obstacle::Replicas(replicas) => {
-                let own = if self.durable.doubt.is_some() { "data is in doubt" } else { "disk may be an older one" };
-                let replicas = list(replicas);
-                format!("the primary's {own}, and it waits for in-sync replicas that could take over: {replicas}")
+            Obstacle::Replicas(replicas) => format!("{waits}: {}. {accept}", list(replicas)),
+            Obstacle::Successor(to) => {
+                format!("{waits}: {to} has better data. Start it, or run `quorate switchover --id {id} --to {to}`")
             }
             Obstacle::OtherData(replicas) => format!(
-                "the data of the restarted primary differs from that of {}, and no log tells which is right",
+                "the restarted primary differs from {}, and no log tells which is right. {accept}",
                 list(replicas)
             ),
             Obstacle::LostWrite(write) => {
-                format!("every in-sync replica lacks the acknowledged write {}", describe(*write))
+                format!("every in-sync replica lacks the acknowledged write {}. {accept}", describe(*write))
             }
         };
-        let why = format!(
-            "{why}. To go on with the data of {name}, run `quorate accept-dataloss --id {} --keep {name}`",
-            claim.repository
-        );
-        self.parts.findings.block(&self.path, name, claim.repository, &why);
+        self.parts.findings.block(&self.path, name, id, &why);
         self.is_blocked = true;
     }
 

@@ -100,15 +100,18 @@ impl Driver {
             {
                 return protocol::Event::Kept(Kept::Equal);
             }
-            let Err(why) = kept::keep(transfers, &path, log, risk).await else {
+            let Err((kept, why)) = kept::keep(transfers, &path, log, risk).await else {
                 return protocol::Event::Kept(Kept::Stored);
             };
+            if risk.is_covered_by(kept) {
+                return protocol::Event::Kept(kept);
+            }
             tracing::error!(path = &*path, why, "no copy of this replica can be kept");
             parts.findings.set(&path, &parts.name, Condition::Failing(why.clone()));
             if let Some((_, attempt)) = &snapshot {
                 transfers.attempts.add_failure(&path, attempt, Failure::Target(why));
             }
-            protocol::Event::Kept(Kept::Failed)
+            protocol::Event::Kept(kept)
         });
     }
 

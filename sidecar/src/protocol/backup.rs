@@ -252,7 +252,7 @@ impl Backup {
         if local.is_still() {
             self.replace_data(step, local, claim);
         }
-        if self.is_compared && self.recovering.is_some() && local.account().is_unlocated() {
+        if self.is_compared && self.recovering.is_some() && !local.is_built_in && local.account().lacks_log() {
             local.request_digest(step);
         }
         self.report(step, local, claim);

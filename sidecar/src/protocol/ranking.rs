@@ -41,12 +41,17 @@ impl Account {
             && self.doubt().is_some_and(|doubt| doubt.extent == Extent::LogEnd && doubt.inspection.is_pending())
     }
 
-    /// Whether its data may go beyond its log, and the service does not tell how far.
-    pub(super) fn is_unlocated(&self) -> bool {
+    /// Whether its data may go beyond its log.
+    pub(super) fn lacks_log(&self) -> bool {
         match self.doubt() {
-            Some(doubt) => doubt.extent == Extent::LogEnd && self.end().is_none(),
+            Some(doubt) => doubt.extent == Extent::LogEnd,
             None => self.testimony().is_some_and(|own| own.has_lost_log),
         }
+    }
+
+    /// The same, and the service does not tell how far.
+    pub(super) fn is_unlocated(&self) -> bool {
+        self.lacks_log() && self.end().is_none()
     }
 
     /// Whether it has stored a generation that the database has lost.
@@ -97,10 +102,12 @@ pub(super) struct Rank {
     class: Trust,
     /// Whatever a current replica lacks was not acknowledged.
     is_current: bool,
-    /// Whether a write quorum has its digest. Whatever that lacks was not acknowledged either.
-    is_seconded: bool,
+    /// `is_seconded` without positions. The length of a log then says little, and whatever a write quorum lacks was not acknowledged.
+    is_majority: bool,
     reach: Reach,
-    /// Whether it may have confirmed writes beyond its `reach`.
+    /// Whether a write quorum has its digest.
+    is_seconded: bool,
+    /// Whether it may have acknowledged writes beyond its `reach`.
     is_open_ended: bool,
     trust: Trust,
 }
@@ -115,6 +122,8 @@ pub(super) struct Ranking {
     digest: Option<u64>,
     /// The position of a current in-sync replica. `None` also if the in-sync set may be an outdated one.
     current: Option<Position>,
+    /// Whether a write quorum tells where its data ends, so that no later write was acknowledged.
+    is_end_known: bool,
     /// Whether a write may ever have been acknowledged.
     pub(super) is_written: bool,
 }
@@ -151,6 +160,11 @@ impl Ranking {
             has_testimonies,
             confirmed,
             current,
+            is_end_known: in_sync
+                .iter()
+                .filter(|account| account.end().is_some_and(|end| Some(end) >= confirmed))
+                .count()
+                >= quorum,
             is_written: database != Generation(0) || is_database_behind,
         }
     }
@@ -184,18 +198,21 @@ impl Ranking {
             return Rank {
                 class: trust,
                 is_current: false,
+                is_majority: false,
                 is_seconded: false,
                 reach: None,
                 is_open_ended: false,
                 trust,
             };
         }
+        let is_seconded = trust == Trust::Ahead && self.digest.is_some() && account.digest() == self.digest;
         Rank {
             class: trust.min(Trust::Changed),
             is_current: self.is_current(account),
-            is_seconded: trust == Trust::Ahead && self.digest.is_some() && account.digest() == self.digest,
+            is_majority: is_seconded && account.is_unlocated(),
             reach: account.reach(),
-            is_open_ended: account.is_unlocated(),
+            is_seconded,
+            is_open_ended: account.is_unlocated() && !self.is_end_known,
             trust,
         }
     }

@@ -41,8 +41,6 @@ pub(super) struct Doomed {
     pub(super) last_write: Option<Position>,
     /// Whether it differs from the primary's at one position.
     pub(super) is_disputing: bool,
-    /// Whether it may go beyond its log, and the service tells no position.
-    pub(super) is_unlocated: bool,
 }
 
 /// Why data may go only after a copy was kept.
@@ -54,7 +52,7 @@ pub enum Risk {
     Unproven,
     /// The two differ, and no other replica has had the survivor's result.
     Disputed,
-    /// The survivor has all acknowledged writes unless its service has lost some, which only positions would show. Replicas differ like
+    /// The survivor has all acknowledged writes unless its service has silently lost some. Replicas differ like
     /// this after an ordinary power cut, so the copy is a precaution, and the data goes without it if there is no room.
     Unverified,
 }
@@ -66,12 +64,13 @@ pub(super) fn risk(doomed: Doomed, survivor: &Survivor) -> Option<Risk> {
     }
     // A write that a write quorum of in-sync replicas has lacked was never acknowledged.
     if !survivor.is_unproven {
-        return (doomed.is_unlocated && survivor.is_unverified).then_some(Risk::Unverified);
+        return survivor.is_unverified.then_some(Risk::Unverified);
     }
     if doomed.is_disputing {
         return Some(Risk::Disputed);
     }
-    let is_contained = doomed.last_write.is_some_and(|write| survivor.ancestry.includes(write));
+    let is_contained =
+        doomed.last_write.is_some_and(|write| survivor.last_write == Some(write) || survivor.ancestry.includes(write));
     (!is_contained).then_some(Risk::Unproven)
 }
 
@@ -82,8 +81,22 @@ pub enum Kept {
     Stored,
     /// None is needed, because the data has the digest of the snapshot.
     Equal,
-    /// There is no room, or the service cannot export. The data stays.
+    /// The service runs, and fails to export the data.
+    Unreadable,
+    /// There is no room, or the service does not respond.
     Failed,
+}
+
+impl Risk {
+    /// Whether the data may go after this attempt to keep it.
+    pub(crate) fn is_covered_by(self, kept: Kept) -> bool {
+        match kept {
+            Kept::Stored | Kept::Equal => true,
+            // Of two that differ, the one that cannot be read is the damaged one.
+            Kept::Unreadable if self == Risk::Disputed => true,
+            Kept::Unreadable | Kept::Failed => self == Risk::Unverified,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -103,12 +116,7 @@ mod tests {
             ("it is outvoted", Some(5), Some(5), true, false, None),
             ("one against one", Some(5), Some(5), true, true, Some(Risk::Disputed)),
         ] {
-            let doomed = Doomed {
-                acknowledged: acknowledged.map(at),
-                last_write: last_write.map(at),
-                is_disputing,
-                is_unlocated: false,
-            };
+            let doomed = Doomed { acknowledged: acknowledged.map(at), last_write: last_write.map(at), is_disputing };
             assert_eq!(risk(doomed, &Survivor::of_former(at(5), is_unproven)), expected, "{what}");
         }
     }

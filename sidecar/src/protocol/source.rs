@@ -66,8 +66,10 @@ pub(super) enum Proof {
 /// What keeps a primary from serving.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
-    /// These replicas may have writes that it lacks, and must respond or take over.
+    /// These replicas may have writes that it lacks, and must respond.
     Replicas(BTreeSet<Storage>),
+    /// This replica is the better source, and must take over.
+    Successor(Storage),
     /// These in-sync replicas have another digest, and no log that tells who is right.
     OtherData(BTreeSet<Storage>),
     /// No in-sync replica has this acknowledged write.
@@ -95,7 +97,7 @@ pub(super) fn decide(facts: &Facts<'_>) -> Decision {
     let trust = ranking.trust(own);
     let is_current = ranking.is_current(own);
     let has_digests = listed(true).iter().any(|account| account.digest().is_some());
-    let is_comparable = is_certain || own.is_unlocated();
+    let is_comparable = is_certain || own.lacks_log();
     if has_digests && is_comparable && !is_current && !facts.is_digest_known {
         return Decision::Digest;
     }
@@ -171,8 +173,10 @@ fn contradicting(
     let others = || heard.iter().filter(|(name, _)| **name != facts.name);
     let is_witnessed =
         others().any(|(_, account)| account.digest() == Some(own) || ranking.trust(account) > Trust::ShortLog);
-    let differing: BTreeSet<_> =
-        others().filter(|(_, account)| account.digest().is_some()).map(|(name, _)| (*name).clone()).collect();
+    let differing: BTreeSet<_> = others()
+        .filter(|(_, account)| account.is_unlocated() && account.digest().is_some())
+        .map(|(name, _)| (*name).clone())
+        .collect();
     (!is_witnessed && !differing.is_empty()).then_some(differing)
 }
 

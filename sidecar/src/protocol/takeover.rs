@@ -112,7 +112,7 @@ impl Takeover {
             Decision::Digest => local.request_digest(step),
             Decision::Ask(kind) => {
                 let obstacle = match &kind {
-                    RequestKind::HandOver(to) if *to != local.name => Some(Obstacle::Replicas([to.clone()].into())),
+                    RequestKind::HandOver(to) if *to != local.name => Some(Obstacle::Successor(to.clone())),
                     _ => None,
                 };
                 self.ask_supervisor(step, kind, obstacle);
@@ -205,7 +205,8 @@ impl Takeover {
     fn finish<B: Clone>(&self, step: &mut Step<B>, local: &mut Local<B>, proof: Proof) {
         let epoch = self.route.claim.epoch;
         let is_new_history = local.certain().is_none();
-        local.is_unverified = !local.is_current();
+        local.is_unverified = !local.is_built_in
+            && (local.provenance.checked_in != Some(local.continuity) || local.account().lacks_log());
         local.provenance.is_unproven = proof == Proof::Unproven;
         if local.durable.dissent.is_some() {
             // Its log has been a history of its own since then.

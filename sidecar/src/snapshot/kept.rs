@@ -9,7 +9,7 @@
 use super::{Transfers, next_chunk};
 use crate::{
     payload::{SpoolFile, checksum},
-    protocol::Risk,
+    protocol::{Kept, Risk},
     reports::findings::{Kind, describe},
 };
 use quorate::elsewhere;
@@ -30,6 +30,11 @@ const DISPUTED: &str = ".disputed.export";
 const LABEL_MAX: usize = 64;
 /// The pause between two looks at the exports that are reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The service has responded to an export with this error.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+struct Unreadable(io::Error);
 
 /// Paths come from clients, so they are no file names.
 fn prefix(path: &str) -> String {
@@ -52,14 +57,14 @@ fn list(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<Pa
     Ok(files)
 }
 
-/// Keeps the export without which data at risk may not go. The error is for operators.
-pub(crate) async fn keep(transfers: &Transfers, path: &str, log: u64, risk: Risk) -> Result<(), String> {
+/// Keeps the export without which data at risk may not go. The text of an error is for operators.
+pub(crate) async fn keep(transfers: &Transfers, path: &str, log: u64, risk: Risk) -> Result<(), (Kept, String)> {
     let why = match risk {
         Risk::Lacks(write) => format!("the primary may lack its acknowledged write {}", describe(write)),
         Risk::Unverified => {
             let file = outvoted_file(transfers, path, log);
             let error = store_outvoted(transfers, path, file.clone()).await.err().map(tracing::field::display);
-            tracing::info!(path, file = %file.display(), error, "a replica without a position exports its data as a precaution");
+            tracing::info!(path, file = %file.display(), error, "a replica exports its data as a precaution");
             return Ok(());
         }
         Risk::Unproven => "it may have acknowledged writes that the primary lacks".to_owned(),
@@ -71,9 +76,13 @@ pub(crate) async fn keep(transfers: &Transfers, path: &str, log: u64, risk: Risk
             transfers.has_kept.notify_one();
             Ok(())
         }
-        Err(error) => Err(format!(
-            "its data stays until a copy can be kept or you run `quorate accept-dataloss`, because {why}: {error}"
-        )),
+        Err(error) => {
+            let is_unreadable = error.get_ref().is_some_and(|inner| inner.is::<Unreadable>());
+            let why = format!(
+                "its data stays until a copy can be kept or you run `quorate accept-dataloss`, because {why}: {error}"
+            );
+            Err((if is_unreadable { Kept::Unreadable } else { Kept::Failed }, why))
+        }
     }
 }
 
@@ -134,7 +143,11 @@ async fn export(transfers: &Transfers, path: &str, bytes_max: u64) -> io::Result
     let spooling = transfers.logs.store.spool.create().await?;
     let mut data = transfers.service.snapshots.export(path);
     let mut bytes = 0;
-    while let Some(chunk) = next_chunk(transfers, &mut data).await? {
+    let classify = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotConnected | io::ErrorKind::TimedOut => error,
+        _ => io::Error::other(Unreadable(error)),
+    };
+    while let Some(chunk) = next_chunk(transfers, &mut data).await.map_err(classify)? {
         bytes += chunk.len() as u64;
         if bytes > bytes_max {
             return Err(io::Error::other(format!("it is larger than {bytes_max} bytes")));

@@ -5,7 +5,7 @@ use crate::{
     disk::Disk,
     drills::{READ, WRITE},
     gate::Files,
-    service::{Service, Values},
+    service::{Data, Service, Values},
     world::{World, ms},
 };
 use Fate::*;
@@ -67,8 +67,9 @@ impl Combination {
 
     /// Whether the replicas that respond look like a cluster that never had the lost writes. `docs/guarantees.md` lists these.
     fn hides_writes(&self) -> bool {
-        let is_outvoted =
-            self.mode == Mode::Digests && self.count(&[LogMissing]) == 1 && self.count(&[Lagging, OlderDisk]) == 2;
+        let is_outvoted = self.mode == Mode::Digests
+            && self.count(&[LogMissing, EndLost]) == 1
+            && self.count(&[Lagging, OlderDisk]) == 2;
         is_outvoted || self.count(&[Lagging, Torn, OlderDisk, Empty, Absent]) == 3
     }
 
@@ -191,7 +192,7 @@ impl Combination {
     }
 
     fn observe(&self, world: &mut World, acknowledged: &Values) -> Outcome {
-        if self.mode == Mode::Digests {
+        if self.mode != Mode::Files {
             // As after each start of a sidecar.
             world.verify();
             world.run_until(ms(5_000), |world| world.clients.are_done());
@@ -275,6 +276,22 @@ fn outcome_of(mode: Mode, fates: [Fate; 3]) -> Outcome {
 fn an_unreadable_last_record_is_taken_from_the_replicas_that_have_it() {
     for mode in [Mode::Files, Mode::Positions, Mode::Digests] {
         assert_eq!(outcome_of(mode, [Torn, EndLost, EndLost]), Outcome::Serves, "{mode:?}");
+    }
+}
+
+#[test]
+fn a_service_that_a_power_cut_has_emptied_or_corrupted_loses_against_two_intact_ones() {
+    let harms: [fn(&mut Data); 2] = [|data| *data = Data::default(), |data| data.values = [].into()];
+    for (mode, others) in
+        [Mode::Positions, Mode::Digests].into_iter().flat_map(|mode| [(mode, Intact), (mode, EndLost)])
+    {
+        for harm in harms {
+            let combination =
+                Combination { mode, fates: [EndLost, others, others], primary: 0, is_database_older: false };
+            let mut world = combination.set_up(1).unwrap();
+            harm(&mut world.nodes[0].disk.data);
+            assert_eq!(combination.play(world), Outcome::Serves, "{combination:?}");
+        }
     }
 }
 

@@ -115,8 +115,10 @@ impl World {
         self.work(node, ms(5), move |world| {
             let Node { disk, memory, full_until, kept, has_no_room, .. } = &mut world.nodes[node];
             let snapshot = memory.snapshots.get(&ticket).and_then(Option::as_ref);
-            Event::Kept(if world.now < *full_until || *has_no_room || disk.data.is_corrupt {
+            Event::Kept(if world.now < *full_until || *has_no_room {
                 Kept::Failed
+            } else if disk.data.is_corrupt {
+                Kept::Unreadable
             } else if world.service.has_digest && snapshot.is_some_and(|(data, _)| *data == disk.data) {
                 Kept::Equal
             } else {

@@ -78,6 +78,14 @@ fn a_replica_that_differs_one_against_one_keeps_a_copy() {
     assert_eq!(world.nodes[1].kept.len(), 1, "the primary wins without a copy");
 }
 
+#[test]
+fn a_replica_that_can_neither_replay_nor_export_is_repaired_by_the_only_other_one() {
+    let mut world = cluster();
+    world.kill(2, false, ms(60_000));
+    world.nodes[1].disk.data.is_corrupt = true;
+    assert!(world.completes(WRITE, ms(20_000)).is_some());
+}
+
 /// The third node has missed a write, and is back.
 fn leave_the_third_behind(world: &mut World) {
     world.kill(2, false, ms(2_000));

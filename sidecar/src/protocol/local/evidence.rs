@@ -79,7 +79,7 @@ impl<B: Clone> Local<B> {
         }
     }
 
-    pub(in crate::protocol) fn is_current(&self) -> bool {
+    fn is_current(&self) -> bool {
         self.certain().is_some() && self.provenance.checked_in == Some(self.continuity)
     }
 

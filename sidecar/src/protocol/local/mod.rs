@@ -283,9 +283,12 @@ impl<B: Clone> Local<B> {
         let Some(doubted) = self.doubted() else { return self.adopt(step, applied.stored) };
         if doubted.extent > Extent::LogEnd {
             // An operator may have put the service's data back.
-            self.provenance.data_end = self.provenance.data_end.and(applied.loss());
+            self.provenance.data_end.take_if(|_| applied.stored >= applied.logged);
         } else if let Some(position) = applied.loss() {
             self.lost_writes(step, position);
+        } else if applied.stored.is_none() && applied.logged.is_some() {
+            // Positions may be new to the service, or its data is gone.
+            self.doubt(step, Doubt::Uncertain, Extent::Data);
         } else if let Some(position) = applied.position(doubted.log_head) {
             self.inspection = Inspection::Found(position);
             if position != doubted.log_head {

@@ -20,12 +20,9 @@ impl<B: Clone> Local<B> {
             return None;
         }
         let acknowledged = if has_lost_log { last_write } else { acknowledged };
-        Some(Doomed {
-            acknowledged,
-            last_write: self.last_write_of_data(),
-            is_disputing,
-            is_unlocated: self.account().is_unlocated(),
-        })
+        // The log of damaged data still says which writes that has had.
+        let last_write = self.last_write_of_data().or(last_write.filter(|_| self.extent == Some(Extent::Data)));
+        Some(Doomed { acknowledged, last_write, is_disputing })
     }
 
     /// `None`: the data may have writes of which neither the log nor the service tells.
@@ -52,12 +49,11 @@ impl<B: Clone> Local<B> {
     pub(in crate::protocol) fn kept(&mut self, step: &mut Step<B>, kept: Kept) -> Option<(u64, bool)> {
         let Some(Task::Keep(ticket, risk)) = self.task else { return None };
         self.task = None;
-        let is_optional = risk == Risk::Unverified;
-        if kept == Kept::Stored && !is_optional {
+        if kept == Kept::Stored && risk != Risk::Unverified {
             self.provenance.is_kept = true;
             self.persist(step, |_| {});
         }
-        Some((ticket, kept != Kept::Failed || is_optional))
+        Some((ticket, risk.is_covered_by(kept)))
     }
 
     /// Begins an import. Until it has succeeded, the data is the old or the new one.
