@@ -67,6 +67,11 @@ fn an_idle_repository_that_is_removed_and_created_again_begins_on_all_nodes() {
 }
 
 #[test]
+fn a_sidecar_that_returns_with_an_older_disk_during_other_faults_loses_no_write() {
+    assert_eq!(history("17 --sidecars")["exercised"]["data losses during other faults"], 1);
+}
+
+#[test]
 fn a_seed_has_the_same_history_in_every_process() {
     let seeds: &[&str] = if is_long() { &["7", "44", "69", "7 --sidecars"] } else { &["1", "2", "5 --sidecars"] };
     let repetitions = if is_long() { 3 } else { 1 };

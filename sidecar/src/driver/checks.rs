@@ -77,7 +77,9 @@ impl Driver {
         let event = if self.is_newly_damaged(replica).await {
             Input::Resync.into()
         } else if is_certain
-            && let Some(data_end) = positions::audit(&self.parts.service, &self.path, self.log.head.last_write).await
+            && let Some(data_end) =
+                positions::audit(&self.parts.service, &self.path, self.log.head.last_write, self.log.head.has_position)
+                    .await
         {
             let why = "the service's position is before a write that it has confirmed, so the replica imports";
             tracing::error!(path = &*self.path, "{why}");

@@ -26,7 +26,7 @@ use crate::{
         wire::MessageHead,
     },
     protocol::{
-        self, Action, Call, CallId, Context, Durable, Effect, Entry, Input, Lag, Message, Replica, Request,
+        self, Action, Call, CallId, Context, Durable, Effect, Entry, Input, Lag, Message, Purpose, Replica, Request,
         RequestKind, Route, Standing, Suspended,
     },
     reports::{findings::Kind, progress::Activity},
@@ -145,7 +145,7 @@ impl Driver {
             acknowledged: self.log.head.acknowledged,
             is_built_in: self.parts.service.snapshots.built_in().is_some(),
             has_lost_log: self.parts.logs.store.has_lost_log(),
-            purpose: purpose,
+            purpose,
         };
         let mut replica = Replica::new(self.parts.name.clone(), stored, context, random(), suspended);
         let (mut wake, mut reported): (Option<Timestamp>, _) = (None, self.parts.now());
@@ -338,6 +338,13 @@ impl Driver {
                 let standing = replica.standing();
                 self.log.head.confirmed = standing.confirmed.min(Some(entry.position));
                 self.log.head.acknowledged = standing.testimony.and_then(|own| own.acknowledged);
+                if entry
+                    .write
+                    .as_ref()
+                    .is_some_and(|write| write.digest.is_some() && purpose(&write.request) == Purpose::Write)
+                {
+                    self.log.head.has_position = parts.service.positions.are_stored();
+                }
                 self.log.append(entry).await?;
             }
             Effect::ResetLog { start, snapshot } => {

@@ -63,8 +63,7 @@ use std::{
 use tokio::sync::{mpsc, oneshot, watch};
 use tower::BoxError;
 
-const UNPROVEN_DELETION: &str =
-    "the replica stays until the primary shows that it has its writes, or until a copy of it can be kept";
+const UNPROVEN_DELETION: &str = "the replica stays until the primary shows that it has its writes, which needs 0.1.6 there, or until a copy of it can be kept";
 
 /// What an [`Engine`] is connected to.
 pub struct Ports<S> {

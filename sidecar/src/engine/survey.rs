@@ -79,6 +79,8 @@ fn survey(store: &Store, name: &Storage, now: Duration, mut expected: BTreeSet<R
         match (Replica::<()>::open(name.clone(), stored, 0, None).state(), head.changed) {
             (State::Doubtful(_), _) => {
                 suspects.in_doubt.push(repository);
+                // A position can end its doubt, and says nothing about damage.
+                suspects.written_before_reboot.extend(has_rebooted.then(|| (repository, path.clone())));
                 suspects.interrupted.extend(was_busy.then_some(path));
             }
             (State::At(_), Some(changed)) if has_rebooted && now.saturating_sub(changed) < WRITE_BACK_MAX => {
@@ -117,7 +119,9 @@ mod tests {
                 head.changed =
                     Some(store.time().unwrap().0 - if id < 6 { Duration::from_millis(1) } else { WRITE_BACK_MAX } * id);
                 store.reset(&id.to_string(), &mut head, id.into(), Some(Position { epoch, index: 0, run: 0 })).unwrap();
-                store.persist(&id.to_string(), &head, &Durable { fence, ..Durable::default() }).unwrap();
+                store
+                    .persist(&id.to_string(), &head, &Durable { fence, is_unsynced: id == 4, ..Durable::default() })
+                    .unwrap();
             }
             drop(store);
 

@@ -40,6 +40,9 @@ pub(crate) struct Head {
     /// For [`Applied::logged`](crate::protocol::Applied::logged).
     #[serde(default)]
     pub(crate) last_write: Option<Position>,
+    /// Whether the service has stored the position of that write, so that a missing one shows lost data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_position: bool,
     /// The time of its last successful write or import.
     #[serde(default)]
     pub(crate) changed: Option<Duration>,

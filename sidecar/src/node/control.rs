@@ -116,10 +116,11 @@ async fn serve(
     mut incoming: Streaming<Bytes>,
     outgoing: &Outgoing,
 ) -> Result<Infallible, Status> {
-    let SupervisorMessage::Hello { hello, versions, roster } = next(&mut incoming).await? else {
+    let SupervisorMessage::Hello { hello, versions, roster, watched } = next(&mut incoming).await? else {
         return Err(Status::invalid_argument("the stream must begin with `Hello`"));
     };
     let version = Versions::negotiate(versions, Versions::OWN).map_err(Status::failed_precondition)?;
+    node.membership.identity.note_remembered(watched);
     node.membership.join(&hello, &roster).await.map_err(Status::failed_precondition)?;
 
     let supervisor = Supervisor { outgoing: outgoing.clone(), deciding_at: None, awaited: HashMap::new() };

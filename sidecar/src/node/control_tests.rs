@@ -62,8 +62,11 @@ impl Supervisor {
     }
 
     pub(super) async fn speaking(sidecar: &Sidecar, versions: Versions) -> Self {
-        Self::connect(sidecar, SupervisorMessage::Hello { hello: hello(&[]), versions, roster: Roster::default() })
-            .await
+        Self::connect(
+            sidecar,
+            SupervisorMessage::Hello { hello: hello(&[]), versions, roster: Roster::default(), watched: None },
+        )
+        .await
     }
 
     pub(super) fn send(&self, message: impl Serialize) {
@@ -120,6 +123,7 @@ fn a_sidecar_of_version_1_reads_the_handshake() {
         hello: hello(&[]),
         versions: Versions::OWN,
         roster: Roster::default(),
+        watched: None,
     })
     .unwrap();
     assert_eq!(serde_json::from_slice::<ToSidecar>(&sent).unwrap(), ToSidecar::Hello(hello(&[])));

@@ -191,6 +191,10 @@ impl Identity {
         self.store_next_stamp(files).await
     }
 
+    pub(super) fn note_remembered(&self, watched: Option<Stamp>) {
+        self.state().tenancy.note_remembered(watched);
+    }
+
     pub(super) fn note_highest(&self, epoch: Option<Epoch>) {
         let mut state = self.state();
         state.highest = state.highest.max(epoch);

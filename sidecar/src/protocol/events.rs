@@ -64,6 +64,7 @@ impl<B> Context<B> {
 /// Something that has happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "most events are messages, and a box would cost each an allocation")]
 pub enum Event<B> {
     /// An event of version 1.
     Input(Input<B>),

@@ -102,6 +102,8 @@ pub(super) struct Rank {
     class: Trust,
     /// Whatever a current replica lacks was not acknowledged.
     is_current: bool,
+    /// Whether it tells where its data ends, and a write quorum does. The others may not even be readable.
+    is_in_known_quorum: bool,
     /// `is_seconded` without positions. The length of a log then says little, and whatever a write quorum lacks was not acknowledged.
     is_majority: bool,
     reach: Reach,
@@ -198,6 +200,7 @@ impl Ranking {
             return Rank {
                 class: trust,
                 is_current: false,
+                is_in_known_quorum: false,
                 is_majority: false,
                 is_seconded: false,
                 reach: None,
@@ -209,10 +212,11 @@ impl Ranking {
         Rank {
             class: trust.min(Trust::Changed),
             is_current: self.is_current(account),
+            is_in_known_quorum: self.is_end_known && !account.is_unlocated(),
             is_majority: is_seconded && account.is_unlocated(),
             reach: account.reach(),
             is_seconded,
-            is_open_ended: account.is_unlocated() && !self.is_end_known,
+            is_open_ended: account.is_unlocated(),
             trust,
         }
     }

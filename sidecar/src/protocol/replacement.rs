@@ -41,6 +41,8 @@ pub(super) struct Doomed {
     pub(super) last_write: Option<Position>,
     /// Whether it differs from the primary's at one position.
     pub(super) is_disputing: bool,
+    /// Whether its service has had a result there, rather than an error.
+    pub(super) has_result: bool,
 }
 
 /// Why data may go only after a copy was kept.
@@ -51,7 +53,10 @@ pub enum Risk {
     /// The data may have writes that the survivor lacks, and no write quorum has shown that they are unacknowledged.
     Unproven,
     /// The two differ, and no other replica has had the survivor's result.
-    Disputed,
+    Disputed {
+        /// Whether the doomed data has given a result, too. Otherwise its service has failed.
+        has_result: bool,
+    },
     /// The survivor has all acknowledged writes unless its service has silently lost some. Replicas differ like
     /// this after an ordinary power cut, so the copy is a precaution, and the data goes without it if there is no room.
     Unverified,
@@ -67,7 +72,7 @@ pub(super) fn risk(doomed: Doomed, survivor: &Survivor) -> Option<Risk> {
         return survivor.is_unverified.then_some(Risk::Unverified);
     }
     if doomed.is_disputing {
-        return Some(Risk::Disputed);
+        return Some(Risk::Disputed { has_result: doomed.has_result });
     }
     let is_contained =
         doomed.last_write.is_some_and(|write| survivor.last_write == Some(write) || survivor.ancestry.includes(write));
@@ -92,8 +97,8 @@ impl Risk {
     pub(crate) fn is_covered_by(self, kept: Kept) -> bool {
         match kept {
             Kept::Stored | Kept::Equal => true,
-            // Of two that differ, the one that cannot be read is the damaged one.
-            Kept::Unreadable if self == Risk::Disputed => true,
+            // Of two that differ, the one that can be neither written nor read is the damaged one.
+            Kept::Unreadable if self == (Risk::Disputed { has_result: false }) => true,
             Kept::Unreadable | Kept::Failed => self == Risk::Unverified,
         }
     }
@@ -102,6 +107,11 @@ impl Risk {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn data_that_has_given_a_result_stays_although_its_export_fails() {
+        assert!(!Risk::Disputed { has_result: true }.is_covered_by(Kept::Unreadable));
+    }
 
     #[test]
     fn data_goes_without_a_copy_only_if_the_survivor_is_proven_to_have_its_acknowledged_writes() {
@@ -114,9 +124,14 @@ mod tests {
             ("a lost log", None, None, false, false, None),
             ("the same without a quorum", None, None, false, true, Some(Risk::Unproven)),
             ("it is outvoted", Some(5), Some(5), true, false, None),
-            ("one against one", Some(5), Some(5), true, true, Some(Risk::Disputed)),
+            ("one against one", Some(5), Some(5), true, true, Some(Risk::Disputed { has_result: true })),
         ] {
-            let doomed = Doomed { acknowledged: acknowledged.map(at), last_write: last_write.map(at), is_disputing };
+            let doomed = Doomed {
+                acknowledged: acknowledged.map(at),
+                last_write: last_write.map(at),
+                is_disputing,
+                has_result: true,
+            };
             assert_eq!(risk(doomed, &Survivor::of_former(at(5), is_unproven)), expected, "{what}");
         }
     }

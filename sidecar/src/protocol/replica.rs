@@ -46,8 +46,8 @@ pub struct Replica<B> {
 
 pub(super) enum Role<B> {
     /// Also a primary that has not been called yet.
-    Backup(Backup),
-    Takeover(Takeover),
+    Backup(Box<Backup>),
+    Takeover(Box<Takeover>),
     Primary(Box<Primary<B>>),
     Suspended(Suspended),
 }
@@ -305,7 +305,7 @@ impl<B: Clone> Replica<B> {
 
     fn take_over(&mut self, step: &mut Step<B>, route: Route) {
         let takeover = Takeover::new(route, self.local.new_id());
-        self.change_role(step, Role::Takeover(takeover));
+        self.change_role(step, Role::Takeover(Box::new(takeover)));
     }
 
     fn call(&mut self, step: &mut Step<B>, id: CallId, call: Call<B>) {
@@ -434,7 +434,7 @@ impl<B: Clone> Replica<B> {
 
 impl<B> Role<B> {
     fn idle(suspended: Option<Suspended>) -> Self {
-        suspended.map_or_else(|| Role::Backup(Backup::default()), Role::Suspended)
+        suspended.map_or_else(|| Role::Backup(Box::default()), Role::Suspended)
     }
 
     fn primary(&mut self) -> Option<&mut Primary<B>> {

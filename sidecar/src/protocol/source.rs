@@ -249,6 +249,18 @@ mod tests {
     }
 
     #[test]
+    fn a_write_quorum_that_tells_where_its_data_ends_wins_against_a_longer_log_without_a_position() {
+        let at = |index| Position { epoch: "1.1".parse().unwrap(), index, run: 0 };
+        let cut = |index, inspection| {
+            let doubt = Some(Doubted { extent: Extent::LogEnd, log_head: at(index), inspection });
+            let standing = Some(Standing { confirmed: None, doubt, testimony: Some(Default::default()) });
+            Account { state: Doubtful(Doubt::Uncertain), dissent: None, standing }
+        };
+        let others = vec![cut(5, Inspection::Found(at(8))); 2];
+        assert_eq!(decision(cut(9, Inspection::None), others, Some(3), false), Ask(HandOver(name(3))));
+    }
+
+    #[test]
     fn a_primary_serves_only_if_no_in_sync_replica_is_a_better_source() {
         let at = |epoch: &str, index| At(Position { epoch: epoch.parse().unwrap(), index, run: 0 });
         let (old, later, own_epoch) = (at("1.1", 5), at("1.2", 3), at("1.3", 9));

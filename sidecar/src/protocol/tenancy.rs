@@ -47,6 +47,8 @@ pub(crate) struct Tenancy {
     found: Stamped,
     /// As last stored.
     continuity: u64,
+    /// Whether a supervisor has watched the last process of `found` until its end. It would have seen it go on, if the disk were a copy.
+    is_remembered: bool,
     /// Whether the last stamp of `lineage` is this process's.
     has_claimed: bool,
     /// Only grows.
@@ -70,6 +72,7 @@ impl Tenancy {
             lineage: found.lineage.clone(),
             continuity: found.continuity,
             found,
+            is_remembered: false,
             has_claimed: false,
             roster: Roster::default(),
             displacement: None,
@@ -138,17 +141,16 @@ impl Tenancy {
         } else {
             next.tick();
         }
-        let is_continued = self.is_remembered() && next.log(&self.disk) == self.found.lineage.log(&self.disk);
+        let is_continued = self.is_remembered && next.log(&self.disk) == self.found.lineage.log(&self.disk);
         Stamped { continuity: if is_continued { self.found.continuity } else { next.stamp().process }, lineage: next }
     }
 
-    /// Whether others have seen the last process of this disk until its end. They would then have seen it go on, if the disk were a copy.
-    fn is_remembered(&self) -> bool {
+    /// Takes the last stamp that a supervisor has got from this node itself. A peer's sighting would not do: one that was cut off when
+    /// the disk was copied knows nothing of the writes since.
+    pub(crate) fn note_remembered(&mut self, watched: Option<Stamp>) {
         let last = self.found.lineage.stamp();
-        let seen = self.seen(&self.name);
-        let mut with_last = seen.clone();
-        with_last.merge(&Stamp { tick: last.tick.saturating_sub(UNSEEN_MAX), ..last }.into());
-        last != Stamp::default() && with_last == seen
+        self.is_remembered |=
+            watched.is_some_and(|seen| seen.is_of(last) && seen.tick.saturating_add(UNSEEN_MAX) >= last.tick);
     }
 
     /// `None` unless this process holds the name.
@@ -177,7 +179,12 @@ mod tests {
     fn run(found: Stamped, seen: Option<Stamp>, process: u64) -> Stamped {
         let name: Storage = "g1".parse().unwrap();
         let mut tenancy = Tenancy::new(name.clone(), "sidecar-1".parse().unwrap(), found);
-        tenancy.observe(&Roster::of(name, seen.map(Into::into).unwrap_or_default()));
+        // A peer knows the last stamp on the disk in any case.
+        let of_peer = tenancy.lineage.stamp();
+        for stamp in seen.into_iter().chain([of_peer]).filter(|stamp| stamp.term > 0) {
+            tenancy.observe(&Roster::of(name.clone(), stamp.into()));
+        }
+        tenancy.note_remembered(seen);
         assert_eq!(tenancy.continuity(), None);
         for _ in 0..20 {
             tenancy.note_stored(tenancy.next_lineage(0, process));
@@ -192,7 +199,7 @@ mod tests {
         for (what, tick, continuity) in [
             ("seen to its end", Some(19), 1),
             ("long before its end", Some(3), 2),
-            ("never seen", None, 2),
+            ("seen only by a peer", None, 2),
             ("an older disk", Some(21), 2),
         ] {
             let restarted = run(disk.clone(), tick.map(|tick| Stamp { tick, ..last }), 2);

@@ -34,6 +34,8 @@ const DISTRUST_FILE: &str = "positions-ignored";
 pub(crate) struct Positions {
     /// The number of checked writes, by method.
     checked: Mutex<HashMap<String, u32>>,
+    /// Whether one of them has stored its position.
+    are_stored: AtomicBool,
     is_distrusted: AtomicBool,
     distrust_file: PathBuf,
     audits: Mutex<Audits>,
@@ -96,8 +98,13 @@ pub(crate) async fn applied_once_reachable(service: &Service, path: &str, logged
 
 /// After the first successful writes of each method: a handler that forgets the position would have its write applied twice.
 pub(super) async fn check_stored(service: &Service, path: &str, method: &str, position: Position) {
-    if service.positions.count_call(method) && stored(service, path).await.is_ok_and(|stored| stored != Some(position))
-    {
+    if !service.positions.count_call(method) {
+        return;
+    }
+    let Ok(stored) = stored(service, path).await else { return };
+    if stored == Some(position) {
+        service.positions.are_stored.store(true, Ordering::Relaxed);
+    } else {
         service.positions.is_distrusted.store(true, Ordering::Relaxed);
         tracing::error!(path, method, "the service has not stored the position of a write");
         report_distrust(service, method);
@@ -122,12 +129,18 @@ pub(crate) fn report_distrust(service: &Service, method: &str) {
 }
 
 /// The service's position, if it is behind the `logged` write. It is asked once after each of its starts, before a write replaces the evidence.
-pub(crate) async fn audit(service: &Service, path: &str, logged: Option<Position>) -> Option<Position> {
+pub(crate) async fn audit(
+    service: &Service,
+    path: &str,
+    logged: Option<Position>,
+    was_stored: bool,
+) -> Option<Position> {
     let (positions, key) = (&service.positions, xxh3_64(path.as_bytes()));
     if positions.audits().lacks_positions || logged.is_none() || !positions.audits().paths.insert(key) {
         return None;
     }
     match timeout(AUDIT_WITHIN, stored(service, path)).await.map_err(io::Error::from).flatten() {
+        Ok(None) if was_stored => return logged.map(|logged| Position { index: 0, ..logged }),
         Ok(stored) => return account(service, stored, logged).loss(),
         Err(error) if error.kind() == io::ErrorKind::Unsupported => positions.audits().lacks_positions = true,
         Err(error) if error.kind() == io::ErrorKind::NotConnected => positions.service_ended(),
@@ -149,7 +162,18 @@ impl Positions {
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
         let distrust_file = directory.join(DISTRUST_FILE);
         let is_distrusted = distrust_file.try_exists()?.into();
-        Ok(Self { checked: Mutex::default(), is_distrusted, distrust_file, audits: Mutex::default() })
+        Ok(Self {
+            checked: Mutex::default(),
+            are_stored: false.into(),
+            is_distrusted,
+            distrust_file,
+            audits: Mutex::default(),
+        })
+    }
+
+    /// Whether the service was seen to store positions.
+    pub(crate) fn are_stored(&self) -> bool {
+        self.are_stored.load(Ordering::Relaxed)
     }
 
     fn audits(&self) -> MutexGuard<'_, Audits> {

@@ -68,9 +68,11 @@ pub(crate) async fn keep(transfers: &Transfers, path: &str, log: u64, risk: Risk
             return Ok(());
         }
         Risk::Unproven => "it may have acknowledged writes that the primary lacks".to_owned(),
-        Risk::Disputed => "it differs from the primary, and no third replica shows which is right".to_owned(),
+        Risk::Disputed { .. } => "it differs from the primary, and no third replica shows which is right".to_owned(),
     };
-    match store_protected(transfers, path, if risk == Risk::Disputed { DISPUTED } else { UNPROVEN }).await {
+    match store_protected(transfers, path, if matches!(risk, Risk::Disputed { .. }) { DISPUTED } else { UNPROVEN })
+        .await
+    {
         Ok(file) => {
             tracing::error!(path, file = %file.display(), "a copy of this replica is kept, because {why}");
             transfers.has_kept.notify_one();

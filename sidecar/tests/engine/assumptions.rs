@@ -386,3 +386,13 @@ async fn an_erased_repository_that_a_restored_database_elects_again_is_not_serve
     assert!(matches!(read, Err(Error::Refused(Refusal::Fenced(by))) if by == removal));
     cluster.engine(0).command("a", Command::Remove(again)).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_service_that_starts_without_its_data_and_its_position_is_repaired_before_it_serves() {
+    let cluster = cluster_of(|habits| habits.tells_position = true).await;
+    cluster.kill(0);
+    cluster.nodes[0].service.lists.lock().unwrap().clear();
+    cluster.nodes[0].service.positions.lock().unwrap().clear();
+    cluster.restart(0).await;
+    assert_eq!(cluster.read("a").await, "first");
+}

@@ -38,7 +38,7 @@ fn to_sidecar() -> Vec<SupervisorMessage> {
         addresses: [].into(),
     };
     vec![
-        SupervisorMessage::Hello { hello, versions: Versions::OWN, roster: roster() },
+        SupervisorMessage::Hello { hello, versions: Versions::OWN, roster: roster(), watched: None },
         SupervisorMessage::Heartbeat { is_deciding: true, has_database: true, highest: Some(epoch()) },
         SupervisorMessage::Seen(roster()),
         SupervisorMessage::Holdings(7, HoldingsQuery::Paths(vec!["a".into()])),

@@ -124,7 +124,7 @@ impl World {
             } else {
                 world.records.count(match risk {
                     Risk::Lacks(_) | Risk::Unproven => "kept copies",
-                    Risk::Disputed | Risk::Unverified => "copies of differing data",
+                    Risk::Disputed { .. } | Risk::Unverified => "copies of differing data",
                 });
                 kept.push(disk.data.values.clone());
                 Kept::Stored

@@ -17,7 +17,7 @@ use crate::{
         ids::{ClusterId, NodeId},
         sidecar::{
             Check, Details, FromSidecar, Hello, Inventory, Order, Reply, Report, Request, Roster, SidecarMessage,
-            SupervisorMessage, ToSidecar, Versions,
+            Stamp, SupervisorMessage, ToSidecar, Versions,
         },
     },
     telemetry::{self, Meter},
@@ -28,7 +28,7 @@ use futures_util::{
     StreamExt as _,
     stream::{self, AbortHandle},
 };
-use std::{sync::Arc, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
@@ -66,6 +66,8 @@ pub(crate) struct ControlStream<C> {
     node: NodeHandle<C>,
     /// `None` between two streams.
     open: Option<OpenStream<C>>,
+    /// The stamp in the node's last report, on any stream.
+    watched: Cell<Option<Stamp>>,
     reconnect: Backoff,
     timer: Timer,
 }
@@ -150,7 +152,7 @@ impl<C: Clone + Send + Sync + 'static> Handler<NodesChanged> for ControlStream<C
 
 impl<C: Clone + Send + Sync + 'static> ControlStream<C> {
     pub(crate) fn new(config: Arc<ControlConfig<C>>, node: NodeHandle<C>) -> Self {
-        Self { config, node, open: None, reconnect: RECONNECT, timer: Timer::default() }
+        Self { config, node, open: None, watched: Cell::default(), reconnect: RECONNECT, timer: Timer::default() }
     }
 
     pub(crate) fn name(node: &NodeId) -> String {
@@ -231,7 +233,7 @@ impl<C: Clone + Send + Sync + 'static> ControlStream<C> {
         let addresses = beside.map(|node| (node.storage().clone(), node.address().to_string())).collect();
         let roster = self.config.sidecars.roster(&virtual_storage);
         let hello = Hello { cluster: self.config.cluster.clone(), virtual_storage, storage, addresses };
-        SupervisorMessage::Hello { hello, versions: Versions::OWN, roster }
+        SupervisorMessage::Hello { hello, versions: Versions::OWN, roster, watched: self.watched.get() }
     }
 
     fn send_heartbeat(&self, stream: &mut OpenStream<C>) -> Result<(), String> {
@@ -313,6 +315,7 @@ impl<C: Clone + Send + Sync + 'static> ControlStream<C> {
         meter.sidecar_programs(id, details.programs.as_ref());
         meter.sidecar_disk(id, &details, report.usage.space);
         if let Some(stamp) = details.stamp {
+            self.watched.set(Some(stamp));
             sidecars.observe(&id.virtual_storage, &Roster::of(id.storage.clone(), stamp.into()));
         }
         let fences = Fences { cluster: cluster.clone(), highest: shared.reported.clone() };

@@ -62,6 +62,9 @@ pub enum SupervisorMessage {
         /// All that it has seen of the virtual storage's sidecars. The response is as to [`SupervisorMessage::Seen`], for all names.
         #[serde(default)]
         roster: Roster,
+        /// The last stamp that this node has reported to the supervisor itself. The roster also has hearsay, of any age.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        watched: Option<Stamp>,
     },
     /// [`ToSidecar::Heartbeat`], with later fields.
     Heartbeat {

@@ -22,8 +22,23 @@ const ORDERS: &[(&str, &[&str])] = &[
     ("router/src/call/", &["context", PARENT, "response", "create failing nodes progress record replay"]),
     ("router/src/library/", &["read write", "read_quorum reconcile", "attempt"]),
     ("router/src/sidecar/", &["routes", "paths", "takeovers"]),
-    ("sidecar/src/", &["fuzzing", "node", "engine", "driver", "snapshot", "service", "peers", "log", "payload reports", "options protocol runtime"]),
-("files/src/",
+    (
+        "sidecar/src/",
+        &[
+            "fuzzing",
+            "node",
+            "engine",
+            "driver",
+            "snapshot",
+            "service",
+            "peers",
+            "log",
+            "payload reports",
+            "options protocol runtime",
+        ],
+    ),
+    (
+        "files/src/",
         &["front", "call", "run", "program", "view", "image options", "cut placeholders", "gate symlink tree"],
     ),
     (

@@ -22,7 +22,7 @@ impl<B: Clone> Local<B> {
         let acknowledged = if has_lost_log { last_write } else { acknowledged };
         // The log of damaged data still says which writes that has had.
         let last_write = self.last_write_of_data().or(last_write.filter(|_| self.extent == Some(Extent::Data)));
-        Some(Doomed { acknowledged, last_write, is_disputing })
+        Some(Doomed { acknowledged, last_write, is_disputing, has_result: self.durable.dissent.is_some() })
     }
 
     /// `None`: the data may have writes of which neither the log nor the service tells.
