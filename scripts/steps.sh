@@ -21,12 +21,13 @@ program=$target/debug/quorate
 optimized=$target/release/quorate
 histories=server/tests/histories
 
+# Two threads for each core, for tests that wait for sockets and files half of the time.
+threads=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)))}
+
 everything=(--workspace --all-features --locked)
 # The packages with tests that are not among the default members of Cargo.toml.
-servers=(
-  -p quorate-benches -p quorate-embedded-example -p quorate-server -p quorate-test-postgres -p quorate-test-rig
-  --all-features --locked
-)
+programs=(-p quorate-benches -p quorate-embedded-example -p quorate-server -p quorate-test-rig --all-features --locked)
+servers=(-p quorate-test-postgres "${programs[@]}")
 view=(-p quorate-files --features mount-tests --lib --locked)
 disks=(-p quorate-sidecar --test disks --locked)
 
@@ -59,7 +60,7 @@ features_of() { cargo tree --prefix none --format '{p} {f}' "$@" | sed 's/ (\*)$
 check_shared_build() {
   local whole parts differing
   whole=$(features_of --workspace --features quorate-server/otlp --locked) || return
-  parts=$(features_of --locked && features_of "${servers[@]}") || return
+  parts=$(features_of --locked && features_of "${programs[@]}" && features_of -p quorate-test-postgres --all-features --locked) || return
   differing=$(grep -vxF -- "$whole" <<<"$parts") || return 0
   printf 'Some tests build these crates with fewer features than the workspace does:\n%s\n' "$differing"
   echo "Give them these in tests/features/Cargo.toml:"
@@ -67,11 +68,17 @@ check_shared_build() {
   return 1
 }
 
+test_servers() {
+  local code=0
+  RUST_TEST_THREADS=$threads cargo test -p quorate-test-postgres --all-features --locked --no-fail-fast || code=$?
+  # One thread for each core, because each test starts a cluster of processes.
+  cargo test "${programs[@]}" --no-fail-fast -- --skip page:: --skip packaging:: && return $code
+}
+
 # perform STEP. Its callers test the result, which turns `set -e` off: join commands with &&.
 perform() {
   case $1 in
-    # Two threads for each core, because tests with sockets and files wait half of the time.
-    basic) RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)))} cargo test --locked --no-fail-fast ;;
+    basic) RUST_TEST_THREADS=$threads cargo test --locked --no-fail-fast ;;
     unit) cargo test --locked --quiet --lib --test actors --test tidy ;;
     codegen) cargo test --locked -p xtask --bins generated_code ;;
     rust) perform basic && perform mounts && perform servers && perform page ;;
@@ -81,7 +88,7 @@ perform() {
     mounts)
       need "${mount_tools[@]}" && cargo test "${disks[@]}" && cargo test "${view[@]}" -- view::tests --skip fsx_passes
       ;;
-    servers) need "${server_tools[@]}" && cargo test "${servers[@]}" --no-fail-fast -- --skip page:: --skip packaging:: ;;
+    servers) need "${server_tools[@]}" && test_servers ;;
     # Apart, because a browser's start stalls the supervisors of the API's tests.
     page) need "${server_tools[@]}" && cargo test "${servers[@]}" --no-fail-fast --tests -- page:: packaging:: ;;
     histories) need "${history_tools[@]}" && binaries && "$histories/test" "$program" ;;
