@@ -183,9 +183,15 @@ mod starts {
         let is_cached = async || ask(Freshness::Cached).await.is_ok_and(|answer| answer.source == Source::Memory);
         wait::until_async("it is cached", Duration::from_secs(60), is_cached).await;
 
-        let changed = "ALTER ROLE guarded PASSWORD 'second'; \
-                       SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'guarded'";
-        admin.batch_execute(changed).await.unwrap();
+        // Without the database, only a primary that this supervisor reaches is served from memory.
+        wait::until("the node is probed", Duration::from_secs(60), || !supervisor.quorum_healthy().is_empty()).await;
+
+        // Two transactions, or a session could return with the old password before the commit.
+        admin.batch_execute("ALTER ROLE guarded PASSWORD 'second'").await.unwrap();
+        admin
+            .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'guarded'")
+            .await
+            .unwrap();
         for _ in 0..50 {
             assert_eq!(ask(Freshness::Cached).await.unwrap().storage, storage("g1"));
             tokio::time::sleep(Duration::from_millis(10)).await;
