@@ -154,10 +154,14 @@ mod starts {
 
     #[actix::test]
     async fn a_password_that_was_changed_is_read_again_and_lookups_go_on_meanwhile() {
+        // The passwords `first` and `second` with one iteration. In a debug build the usual 4,096 stall the supervisor's probes.
+        const FIRST: &str = "SCRAM-SHA-256$1:c2FsdA==$b6blYIadMDWG7OHeycu2fM2fzcepSqCnWWcZQLZa1Ws=:8rFMvdTpC1IBSuIoEjXZONv51WECKAhffkKWGIIlQ8A=";
+        const SECOND: &str = "SCRAM-SHA-256$1:c2FsdA==$kYR31404pO5gfdxTgu3sFpjQFyhGGbk6aldruYqmVEc=:d7l6qKFIj23048hVzZLLxAccKYPFxa3jsno+20bnBUA=";
+
         let (mut server, node) = (Server::new(), StorageNode::start());
         server.control("start");
         let admin = raw(&server.url()).await;
-        admin.batch_execute("CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'first'").await.unwrap();
+        admin.batch_execute(&format!("CREATE ROLE guarded SUPERUSER LOGIN PASSWORD '{FIRST}'")).await.unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "first\n").unwrap();
         let read = || {
@@ -187,7 +191,7 @@ mod starts {
         wait::until("the node is probed", Duration::from_secs(60), || !supervisor.quorum_healthy().is_empty()).await;
 
         // Two transactions, or a session could return with the old password before the commit.
-        admin.batch_execute("ALTER ROLE guarded PASSWORD 'second'").await.unwrap();
+        admin.batch_execute(&format!("ALTER ROLE guarded PASSWORD '{SECOND}'")).await.unwrap();
         admin
             .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'guarded'")
             .await
