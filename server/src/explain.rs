@@ -10,7 +10,7 @@ use quorate::{
         election::{Decision, ElectionFacts, NoCandidate, PLANNED, Refusal, decide, refusals, verdicts},
         epoch::Generation,
         health::Verdict,
-        ids::{Storage, Voter},
+        ids::{NodeId, Storage, Voter},
         inspection::{Assessment, Conditions, Obstacle, ReplicaRole, RepositoryState},
     },
     store::{ElectionSnapshot, FailoverPause},
@@ -30,6 +30,10 @@ pub(crate) fn explain(
 ) -> FullExplanation {
     let (facts, settings) = (&snapshot.facts, &snapshot.settings.settings);
     let (refused, known) = (refusals(facts, settings), verdicts(facts, settings));
+    // The votes in `facts` can be ahead of this supervisor's verdicts. The election below goes by them, so the assessment must, too.
+    let down = known.iter().filter(|(_, verdict)| **verdict == Verdict::Unhealthy);
+    let down = down.map(|(storage, _)| NodeId::new(facts.virtual_storage.clone(), storage.clone())).collect();
+    let conditions = &conditions.clone().with_verdict(&down, Verdict::Unhealthy);
     let (found, roles) = (conditions.assess(&state), conditions.roles(&state));
     let behind = |generation: Generation| {
         let missing = facts.generation?.0.saturating_sub(generation.0);

@@ -153,6 +153,22 @@ async fn a_drain_a_pause_and_their_reasons_are_shown() {
 }
 
 #[actix_web::test]
+async fn a_primary_that_is_voted_down_is_explained_with_a_fix_before_the_verdict_is_published() {
+    let world = World::with_role(Role::Operator).await;
+    world.create("a.git").await;
+    world.done("1", &json!({ "do": "pause", "for_ms": 3_600_000 })).await;
+    // On a paused clock the supervisor's read of the votes can be held without timing out.
+    tokio::time::pause();
+    world.store.hold(StoreOp::HealthFacts);
+    world.dies("g1");
+
+    let explained = world.until("/api/v1/explain?path=a.git", |data| data["writable"] == false).await["data"].clone();
+    assert_eq!(world.supervisor.quorum_healthy().len(), 3, "the verdict is not published");
+    assert!(explained["headline"].as_str().unwrap().contains("paused by alice"), "{explained}");
+    assert_eq!(explained["fixes"][0], "quorate switchover a.git --to g2", "{explained}");
+}
+
+#[actix_web::test]
 async fn refusals_name_the_rule_and_change_nothing() {
     let world = World::with_role(Role::Operator).await;
     world.create("a.git").await;
