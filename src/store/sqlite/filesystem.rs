@@ -95,7 +95,7 @@ const WRITER: u64 = 120;
 pub(super) fn writer_of(file: &str) -> Option<u32> {
     use std::os::unix::fs::MetadataExt;
     let index = std::fs::metadata(format!("{file}-shm")).ok()?.ino();
-    writer_in(&std::fs::read_to_string("/proc/locks").ok()?, index)
+    writer_in(std::fs::File::open("/proc/locks").ok()?, index)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -105,8 +105,11 @@ pub(super) fn writer_of(_: &str) -> Option<u32> {
 
 /// Parses `1: POSIX  ADVISORY  WRITE 4711 fd:01:123456 120 120`: process, device and file, first and last byte.
 #[cfg(target_os = "linux")]
-fn writer_in(locks: &str, index: u64) -> Option<u32> {
-    locks.lines().find_map(|line| {
+fn writer_in(locks: impl io::Read, index: u64) -> Option<u32> {
+    use io::BufRead;
+    // Each read continues at a line number, so it skips a lock if an earlier one was released meanwhile. A buffer takes a whole
+    // page of the list at once, whereas `read_to_string` begins with a single line.
+    io::BufReader::new(locks).lines().map_while(Result::ok).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, "POSIX", _, "WRITE", process, file, first, last] = fields.as_slice() else { return None };
         let is_ours = file.rsplit(':').next()?.parse() == Ok(index);
@@ -125,6 +128,39 @@ pub(super) fn writable(path: &Path) -> io::Result<()> {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
+
+    /// Reads like `/proc/locks` while its first lock is released after the first read.
+    struct ShrinkingList {
+        locks: Vec<&'static str>,
+        next_line: usize,
+        /// The rest of the lines that a read has begun.
+        pending: Vec<u8>,
+    }
+
+    impl io::Read for ShrinkingList {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            let is_first = self.next_line == 0;
+            while self.pending.len() < buffer.len() && self.next_line < self.locks.len() {
+                self.pending.extend(self.locks[self.next_line].bytes());
+                self.next_line += 1;
+            }
+            if is_first {
+                self.locks.remove(0);
+            }
+            let length = self.pending.as_slice().read(buffer)?;
+            self.pending.drain(..length);
+            Ok(length)
+        }
+    }
+
+    #[test]
+    fn the_writer_is_found_while_other_locks_are_released() {
+        let locks = vec![
+            "1: FLOCK  ADVISORY  WRITE 17 fd:01:99 0 EOF\n",
+            "2: POSIX  ADVISORY  WRITE 4711 fd:01:123456 120 120\n",
+        ];
+        assert_eq!(writer_in(ShrinkingList { locks, next_line: 0, pending: Vec::new() }, 123_456), Some(4711));
+    }
 
     #[test]
     fn remote_file_systems_are_detected() {
