@@ -177,6 +177,9 @@ impl Router {
     pub async fn stop(mut self) {
         self.waiting.close();
         for (phase, lasting) in STOP {
+            if phase == Phase::EndsWrites {
+                tracing::warn!("writes have outlasted the router's stop, and end with an unknown outcome");
+            }
             self.phase.send_replace(phase);
             if timeout(lasting, self.ended.recv()).await.is_ok() {
                 return;

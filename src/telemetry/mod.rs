@@ -245,6 +245,15 @@ pub(crate) fn primary_changed(primary: &Primary, previous: Option<&Storage>, why
         "primary node changed"
     );
 }
+/// Logs that a planned change has reached its limit for waiting. If it goes on, it fails the writes that still run.
+pub(crate) fn running_writes_overdue(primary: &Primary) {
+    warn!(
+        virtual_storage = %primary.virtual_storage,
+        relative_path = %primary.relative_path,
+        primary = %primary.storage,
+        "running writes have outlasted the wait of a planned change"
+    );
+}
 pub(crate) fn primary_demoted(repository: crate::rules::ids::RepositoryId, from: &Storage, why: Reason) {
     info!(repository_id = repository.0, primary = %from, why = why.as_str(), "demoting primary node");
 }

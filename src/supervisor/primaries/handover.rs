@@ -9,6 +9,7 @@ use crate::{
         failover::handover_delay,
         ids::{NodeId, RepositoryId, Storage},
     },
+    telemetry,
     transport::Transport,
 };
 use futures_util::future::{BoxFuture, join_all};
@@ -88,7 +89,10 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
         }
         let mut held = HeldWrites::default();
         for (primary, writes) in primaries.into_iter().zip(writes) {
-            held.overdue.extend((writes == Writes::Overdue).then(|| primary.clone()));
+            if writes == Writes::Overdue {
+                telemetry::running_writes_overdue(&primary);
+                held.overdue.push(primary.clone());
+            }
             if delay(&writes).is_zero() { &mut held.ended } else { &mut held.running }.push(primary);
         }
         Some(held)

@@ -3,7 +3,7 @@
 use super::{
     log_lines::LogLines,
     recording::Recording,
-    world::{LIMIT, World, ms, path, verdict, vs},
+    world::{LIMIT, World, ms, path, storage, verdict, vs},
 };
 use actix::prelude::*;
 use quorate::{
@@ -178,6 +178,26 @@ async fn a_database_that_does_not_answer_is_logged() {
     assert!(line.field("error").starts_with("no answer within"), "{line:?}");
     world.store.release(StoreOp::SupervisorHeartbeat);
     drop(one);
+}
+
+#[actix::test]
+async fn a_switchover_that_waits_in_vain_for_a_running_write_logs_a_warning() {
+    const OVERDUE: &str = "running writes have outlasted the wait of a planned change";
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    world.repository("r", &["g1", "g2"]).await;
+    let first = one.primary(&path("r")).await.unwrap().storage;
+    let second = storage(if first.as_str() == "g1" { "g2" } else { "g1" });
+    let (logged, _listening) = LogLines::listen();
+
+    world.transport.last_write(Some(ms(1_000)));
+    one.switchover(&path("r"), &second, None).await.unwrap();
+    assert!(logged.of(OVERDUE).is_empty());
+
+    world.transport.last_write(Some(ms(0)));
+    one.switchover(&path("r"), &first, None).await.unwrap();
+    let line = logged.only(OVERDUE);
+    assert_eq!((line.level, line.field("relative_path"), line.field("primary")), (Level::WARN, "r", second.as_str()));
 }
 
 #[actix::test]

@@ -11,7 +11,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate::transport::grpc::BytesCodec;
-use quorate_test_rig::{until, within};
+use quorate_test_rig::until;
 use rustix::process::Signal;
 use std::{
     convert::Infallible,
@@ -137,9 +137,7 @@ fn streams_hold_nothing_up_and_end_so_that_clients_reconnect() {
     let mut files = Files::with_echo(&["--long=/t.T/Poll*", "--long=/t.T/Chat"]);
     files.assert_cuts_off("Switchover", |files| {
         let to = files.follower();
-        let began = Instant::now();
         files.site.change("s1", &format!("switchover main --to={to}"));
-        assert!(began.elapsed() < Duration::from_secs(5), "it has waited for the polls");
     });
 
     files.until_well();
@@ -150,10 +148,12 @@ fn streams_hold_nothing_up_and_end_so_that_clients_reconnect() {
     files.until_well();
     files.assert_cuts_off("Kill", |files| files.kill(files.primary()));
     files.assert_cuts_off("Stop", |files| {
-        files.site.signal("s1", Signal::TERM);
-        // After 20 s a router ends all calls anyway.
-        within(Duration::from_secs(15), "the stop does not wait for the polls", || files.site.has_ended("s1"));
+        assert_eq!(files.site.stop("s1"), Some(0));
     });
+
+    // A switchover and a stop also succeed after they have waited in vain, but then log that writes have outlasted them.
+    let log = files.site.log("s1");
+    assert!(log.contains("primary node changed") && !log.contains("writes have outlasted"), "{log}");
 }
 
 #[test]
