@@ -133,7 +133,7 @@ async fn a_resolver_that_hangs_delays_no_confirmation_and_is_a_local_problem() {
     let link = names.open();
     assert_eq!(check(&link, Via::Kept).await, Evidence::Serving);
     names.set(Named::Hangs);
-    assert_eq!(clock::within(TIMEOUT / 2, check(&link, Via::Fresh)).await, Evidence::Serving);
+    assert_eq!(clock::within(Duration::from_secs(1), check(&link, Via::Fresh)).await, Evidence::Serving);
     assert!(!link.probe.name_resolves(Duration::from_millis(50)).await);
     // Nothing is known about a node that was never reached.
     let unknown = names.open();

@@ -14,9 +14,12 @@ use quorate::{
         grpc::{Call, CallHook, GrpcTransport},
     },
 };
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 use tonic::{Status, metadata::MetadataMap};
 
@@ -94,7 +97,7 @@ async fn a_fence_that_fails_has_no_report_and_is_asked_again() {
     let link = GrpcTransport::new(DialOptions::default()).unwrap().open(&node.address(), None).unwrap();
     assert_eq!(link.probe.check(Via::Kept, TIMEOUT).await, Evidence::Serving);
     node.freeze();
-    assert_eq!(link.probe.report(TIMEOUT / 20).await, None);
+    assert_eq!(link.probe.report(Duration::from_millis(100)).await, None);
     node.thaw();
     assert_eq!(link.probe.report(TIMEOUT).await, Some(FenceReport::default()));
 }
@@ -109,7 +112,7 @@ async fn a_node_that_does_not_answer_fence_queries_is_queried_less_often() {
     assert_eq!(link.probe.check(Via::Kept, TIMEOUT).await, Evidence::Serving);
     node.freeze();
     for _ in 0..50 {
-        assert_eq!(link.probe.report(TIMEOUT / 100).await, None);
+        assert_eq!(link.probe.report(Duration::from_millis(20)).await, None);
     }
     let unanswered = asked.0.load(Ordering::SeqCst);
     assert!((3..10).contains(&unanswered), "{unanswered}");

@@ -17,8 +17,8 @@ use tokio_stream::wrappers::{TcpListenerStream, UnixListenerStream};
 use tonic::transport::Server;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-/// Long enough for a busy machine, short enough for a test.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
+/// Guards against hangs. A test that waits for a timeout passes a short one, or pauses the clock.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A server in its own runtime, so that stopping it ends its connections like those of a killed process.
 pub(crate) struct Node {

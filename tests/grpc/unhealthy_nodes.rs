@@ -22,6 +22,7 @@ use quorate::{
     transport::grpc::NodeChannel,
 };
 use quorate_test_support::clock;
+use std::time::Duration;
 use tonic::{Code, Status, Streaming};
 use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus, health_client::HealthClient,
@@ -69,7 +70,7 @@ async fn calls_to_a_node_that_shuts_down_may_finish_until_it_stops_answering() {
     let message = wait::within("the stream goes on", TIMEOUT, open_stream.message()).await;
     assert_eq!(message.unwrap().unwrap().status(), ServingStatus::NotServing);
     node.freeze();
-    assert_eq!(check(&link, Via::Kept).await, Evidence::Soft(Soft::Timeout));
+    assert_eq!(link.probe.check(Via::Kept, Duration::from_millis(100)).await, Evidence::Soft(Soft::Timeout));
     assert_ended(wait::within("the stream ends", TIMEOUT, open_stream.message()).await);
 }
 
