@@ -2,14 +2,18 @@
 //! simulation against known defects, and `public-api`.
 
 mod codegen;
+mod copy;
 mod guards;
 mod public_api;
 mod simulation;
 
 use std::{
     error::Error,
+    io,
     path::{Path, PathBuf},
     process::ExitCode,
+    sync::atomic::{AtomicUsize, Ordering},
+    thread,
 };
 
 const USAGE: &str = "usage: cargo run -p xtask -- codegen [--check]
@@ -48,4 +52,22 @@ fn main() -> ExitCode {
 /// The workspace's folder.
 fn root() -> Result<PathBuf, Box<dyn Error>> {
     Ok(Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("xtask has no parent folder")?.to_owned())
+}
+
+/// Whether `name` begins with one of the names on the command line, or there are none.
+fn is_selected(name: &str, prefixes: &[&str]) -> bool {
+    prefixes.is_empty() || prefixes.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Does the work for each item, in any order. Uses two threads for each core, because many tests wait half of the time.
+fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> io::Result<R> + Sync) -> io::Result<Vec<R>> {
+    let next = AtomicUsize::new(0);
+    let take = || items.get(next.fetch_add(1, Ordering::Relaxed));
+    let worker = || std::iter::from_fn(take).map(&work).collect::<Vec<_>>();
+    let count = 2 * thread::available_parallelism()?.get();
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..count).map(|_| scope.spawn(worker)).collect();
+        let results = |worker: thread::ScopedJoinHandle<_>| worker.join().expect("a worker has panicked");
+        workers.into_iter().flat_map(results).collect()
+    })
 }

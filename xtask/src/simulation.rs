@@ -3,7 +3,7 @@
 //! All defects of a search are built into one program, in the copy of the workspace
 //! that `guards` uses, because a build for each would take hours.
 
-use crate::guards::{Change, Copy};
+use crate::copy::{self, Change, Copy, Edits};
 use serde::Deserialize;
 use std::{
     error::Error,
@@ -14,6 +14,10 @@ use std::{
 
 /// Maximum number of histories for one defect.
 const SEEDS: &str = "10000";
+
+/// The schedules spend their time in one package. Only that is optimized, and the others are shared with the guards' build.
+const SCHEDULES: &str =
+    "test --locked -p quorate-sidecar --test schedules --config profile.dev.package.quorate-sidecar.opt-level=2";
 
 /// What plays the histories.
 #[derive(Clone, Copy)]
@@ -33,15 +37,28 @@ impl Search {
         Ok(toml::from_str::<Defects>(&fs::read_to_string(root.join(file))?)?.defect)
     }
 
-    fn cargo(self, copy: &Copy, only_build: bool) -> Command {
-        let arguments: &[&str] = match (self, only_build) {
-            (Search::Clusters, true) => &["build", "--release", "-p", "quorate-simulation"],
-            (Search::Clusters, false) => &["run", "--release", "-p", "quorate-simulation", "--", "--find", SEEDS],
-            (Search::Sidecar, true) => &["test", "--release", "-p", "quorate-sidecar", "--test=schedules", "--no-run"],
-            (Search::Sidecar, false) => &["test", "--release", "-p", "quorate-sidecar", "--test=schedules"],
+    fn build(self, copy: &Copy) -> Command {
+        let mut cargo = copy.cargo();
+        match self {
+            Search::Clusters => cargo.args(["build", "--release", "--locked", "-p", "quorate-simulation"]),
+            Search::Sidecar => cargo.args(SCHEDULES.split(' ')).arg("--no-run"),
         };
-        let mut cargo = Command::new("cargo");
-        cargo.current_dir(&copy.tree).env("CARGO_TARGET_DIR", &copy.target).env("SEEDS", SEEDS).args(arguments);
+        cargo
+    }
+
+    /// The command that plays histories with this defect until one breaks a promise.
+    fn search(self, copy: &Copy, defect: &Defect) -> Command {
+        let mut cargo = copy.cargo();
+        match self {
+            Search::Clusters => cargo
+                .args(["run", "--release", "--locked", "-p", "quorate-simulation", "--", "--find", SEEDS])
+                .args(defect.sidecars.then_some("--sidecars")),
+            Search::Sidecar => cargo
+                .args(SCHEDULES.split(' '))
+                .arg(defect.tests.as_deref().unwrap_or("histories_keep_all_promises"))
+                .envs([("SEEDS", SEEDS), ("QUORATE_TESTS", "long")]),
+        };
+        cargo.env(copy::VARIABLE, &defect.name);
         cargo
     }
 
@@ -82,45 +99,51 @@ struct Defect {
     /// Whether the simulation needs `--sidecars` to find it.
     #[serde(default)]
     sidecars: bool,
-    /// The sidecar's tests that must find it, if not the random histories.
+    /// The sidecar's tests that must find it, if not the random histories of re-execution.
     tests: Option<String>,
 }
 
 impl Defect {
     /// The changes, which take effect only if the environment names this defect.
     fn changes(&self) -> impl Iterator<Item = Change> {
-        let is_chosen = format!("std::env::var_os(\"QUORATE_DEFECT\").is_some_and(|name| name == \"{}\")", self.name);
+        let is_chosen = copy::is_planted(&self.name);
         let first = Change { file: self.file.clone(), find: self.find.clone(), replace: self.replace.clone() };
         let changes = [first].into_iter().chain(self.also.clone());
         changes.map(move |change| Change { replace: change.replace.replace("{defect}", &is_chosen), ..change })
     }
 }
 
+/// The files with all these defects.
+fn edits(root: &Path, defects: &[Defect]) -> Result<Edits, String> {
+    let mut edits = Edits::new();
+    for defect in defects {
+        for change in defect.changes() {
+            change.apply(root, &mut edits).map_err(|why| format!("{}: {why}", defect.name))?;
+        }
+    }
+    Ok(edits)
+}
+
 /// Searches for the defects whose names begin with one of `names`, or for all. Returns whether each was found.
 pub fn run(search: Search, names: &[&str]) -> Result<bool, Box<dyn Error>> {
     let root = crate::root()?;
-    let (copy, defects) = (Copy::of(&root)?, search.defects(&root)?);
-    for change in defects.iter().flat_map(Defect::changes) {
-        fs::write(copy.tree.join(&change.file), change.apply(&copy.tree)?)?;
+    let mut defects = search.defects(&root)?;
+    let copy = Copy::of(&root, &edits(&root, &defects)?)?;
+    defects.retain(|defect| crate::is_selected(&defect.name, names));
+    if defects.is_empty() {
+        return Err(format!("no defect's name begins with {}", names.join(" or ")).into());
     }
-    if !search.cargo(&copy, true).status()?.success() {
+    if !search.build(&copy).status()?.success() {
         return Err("the program with all defects cannot be built".into());
     }
-    let mut all_found = true;
-    println!("| defect | found after | broken promise |\n|---|---|---|");
-    for defect in
-        defects.iter().filter(|defect| names.is_empty() || names.iter().any(|name| defect.name.starts_with(name)))
-    {
-        let mut command = search.cargo(&copy, false);
-        command.args(defect.sidecars.then_some("--sidecars")).env("QUORATE_DEFECT", &defect.name);
-        if let Search::Sidecar = search {
-            command.arg(defect.tests.as_deref().unwrap_or("histories")).env("QUORATE_TESTS", "long");
-        }
-        let found = search.finding(&command.output()?);
-        all_found &= found.is_some();
-        println!("| {} | {} |", defect.what, found.as_deref().unwrap_or("not found |"));
-    }
-    Ok(all_found)
+
+    println!("| name | defect | found after | broken promise |\n|---|---|---|---|");
+    let found = crate::in_parallel(&defects, |defect| {
+        let finding = search.finding(&search.search(&copy, defect).output()?);
+        println!("| {} | {} | {} |", defect.name, defect.what, finding.as_deref().unwrap_or("not found |"));
+        Ok(finding.is_some())
+    })?;
+    Ok(!found.contains(&false))
 }
 
 #[cfg(test)]
@@ -130,9 +153,10 @@ mod tests {
     #[test]
     fn every_defect_can_be_applied() {
         let root = crate::root().unwrap();
-        let defects = [Search::Clusters, Search::Sidecar].map(|search| search.defects(&root).unwrap());
-        let problems: Vec<_> =
-            defects.iter().flatten().flat_map(Defect::changes).filter_map(|change| change.apply(&root).err()).collect();
-        assert!(problems.is_empty() && defects.iter().all(|of_one| of_one.len() >= 20), "{problems:#?}");
+        for search in [Search::Clusters, Search::Sidecar] {
+            let defects = search.defects(&root).unwrap();
+            assert!(defects.len() >= 20);
+            edits(&root, &defects).unwrap();
+        }
     }
 }
