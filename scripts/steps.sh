@@ -26,7 +26,7 @@ threads=${RUST_TEST_THREADS:-$((2 * $(getconf _NPROCESSORS_ONLN 2>/dev/null || e
 
 everything=(--workspace --all-features --locked)
 # The packages with tests that are not among the default members of Cargo.toml.
-programs=(-p quorate-benches -p quorate-embedded-example -p quorate-server -p quorate-test-rig --all-features --locked)
+programs=(-p quorate-benches -p quorate-embedded-example -p quorate-server -p quorate-test-rig -p xtask --all-features --locked)
 servers=(-p quorate-test-postgres "${programs[@]}")
 view=(-p quorate-files --features mount-tests --lib --locked)
 disks=(-p quorate-sidecar --test disks --locked)
@@ -68,6 +68,22 @@ check_shared_build() {
   return 1
 }
 
+# What `cargo test` runs, but two binaries at a time: some mostly wait, and others only compute.
+test_basic() {
+  local claims=$results/claims code=0
+  local lane=(cargo test --locked --quiet --no-fail-fast --tests --config "target.'cfg(all())'.runner=['scripts/run-once']")
+  cargo test --locked --no-run && rm -rf "$claims" && mkdir "$claims" || return
+  local -x RUST_TEST_THREADS=$threads CLAIMS
+  CLAIMS=$(cd "$claims" && pwd)
+
+  "${lane[@]}" &
+  local other=$!
+  cargo test --locked --quiet --no-fail-fast --doc >"$claims/doc" 2>&1 || code=$?
+  cat "$claims/doc"
+  "${lane[@]}" || code=$?
+  wait "$other" && return $code
+}
+
 test_servers() {
   local code=0
   RUST_TEST_THREADS=$threads cargo test -p quorate-test-postgres --all-features --locked --no-fail-fast || code=$?
@@ -78,8 +94,8 @@ test_servers() {
 # perform STEP. Its callers test the result, which turns `set -e` off: join commands with &&.
 perform() {
   case $1 in
-    basic) RUST_TEST_THREADS=$threads cargo test --locked --no-fail-fast ;;
-    unit) cargo test --locked --quiet --lib --test actors --test tidy ;;
+    basic) test_basic ;;
+    unit) cargo test --locked --quiet --lib --test actors && cargo test "${programs[@]}" --quiet --test tidy ;;
     codegen) cargo test --locked -p xtask --bins generated_code ;;
     rust) perform basic && perform mounts && perform servers && perform page ;;
     tools) need "${server_tools[@]}" "${history_tools[@]}" etcd node java rustfmt clippy ;;

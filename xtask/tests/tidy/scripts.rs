@@ -1,6 +1,6 @@
 //! The scripts that run the tests, with a stand-in for cargo.
 
-use std::{env, fs, os::unix::fs::symlink, process::Command};
+use std::{env, fs, os::unix::fs::symlink, path::Path, process::Command};
 use tempfile::TempDir;
 
 /// All that the first test command may use, beside the compilers.
@@ -65,12 +65,24 @@ impl Outcome {
 
 #[test]
 fn the_first_command_needs_only_compilers_and_names_what_it_has_left_out() {
-    for (fails, code) in [("", 0), ("test", 1)] {
+    // The build, the documentation's tests, and two lanes of the others.
+    for (fails, code, calls) in [("", 0, 4), ("--no-run", 1, 1), ("--doc", 1, 4), ("--tests", 1, 4)] {
         let outcome = Machine { fails, ..Machine::new() }.run("scripts/test");
-        assert_eq!((outcome.code, outcome.cargo_calls.len()), (code, 1), "{}", outcome.output);
+        assert_eq!((outcome.code, outcome.cargo_calls.len()), (code, calls), "{}", outcome.output);
         let (_, left_out) = outcome.output.split_once("Left out").unwrap();
         assert!(left_out.contains(".ci/run") && left_out.contains("scripts/verify"), "{left_out}");
     }
+}
+
+#[test]
+fn a_test_binary_runs_in_one_lane_which_gets_its_exit_code() {
+    let claims = tempfile::tempdir().unwrap();
+    let lane = |claims: &Path| {
+        let mut runner = Command::new(crate::root().join("scripts/run-once"));
+        runner.arg("false").env("CLAIMS", claims).output().unwrap().status.code()
+    };
+    assert_eq!([lane(claims.path()), lane(claims.path())], [Some(1), Some(0)]);
+    assert_eq!(lane(&claims.path().join("missing")), Some(1));
 }
 
 #[test]
@@ -90,7 +102,7 @@ fn an_unknown_step_is_refused_before_any_runs() {
 #[test]
 fn verify_resumes_and_names_the_commit_of_each_step() {
     let mut machine = Machine { fails: "public-api", ..Machine::new() };
-    for calls in [2, 1] {
+    for calls in [5, 1] {
         let outcome = machine.run("scripts/verify basic public-api");
         assert_eq!((outcome.code, outcome.cargo_calls.len()), (1, calls), "{}", outcome.output);
         assert_eq!(outcome.summary(), ["ok basic aaaa", "FAILED public-api aaaa"]);
