@@ -158,7 +158,7 @@ perform() {
       ;;
     sidecar-defects) xtask sidecar-defects ;;
     simulation-defects) xtask simulation ;;
-    guards) need "${server_tools[@]}" && CARGO_INCREMENTAL=1 QUORATE_TESTS=long xtask guards --journal "$results/guards-${commit-}.passed" ;;
+    guards) need "${server_tools[@]}" && CARGO_INCREMENTAL=1 xtask guards --journal "$results/guards-${commit-}.passed" ;;
     *) echo "the step $1 has no command" >&2 && return 2 ;;
   esac
 }

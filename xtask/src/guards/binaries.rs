@@ -2,6 +2,7 @@
 
 use crate::copy::{self, Copy};
 use serde::Deserialize;
+use serde_json::Value;
 use std::{
     collections::BTreeSet,
     error::Error,
@@ -89,7 +90,7 @@ pub enum Outcome {
 pub struct Binaries(Vec<Artifact>);
 
 impl Binaries {
-    /// Builds the binaries of these tests in one run of cargo, which prints its errors.
+    /// Builds the binaries of these tests in one run of cargo.
     pub fn build<'a>(copy: &Copy, tests: impl IntoIterator<Item = &'a Tests>) -> Result<Self, Box<dyn Error>> {
         let mut selection = BTreeSet::new();
         for Tests { package, kind, name, .. } in tests {
@@ -98,12 +99,17 @@ impl Binaries {
         }
 
         let mut cargo = copy.cargo();
-        cargo.args(["test", "--all-features", "--locked", "--no-run", "--message-format=json-render-diagnostics"]);
+        cargo.args(["test", "--all-features", "--locked", "--no-run", "--message-format=json"]);
         let output = cargo.args(selection).stderr(Stdio::inherit()).output()?;
+        let messages = String::from_utf8(output.stdout)?;
         if !output.status.success() {
+            // Without the warnings, of which the defects cause hundreds.
+            let messages = messages.lines().filter_map(|message| serde_json::from_str::<Value>(message).ok());
+            for error in messages.filter(|message| message["message"]["level"] == "error") {
+                eprintln!("{}", error["message"]["rendered"].as_str().unwrap_or_default());
+            }
             return Err("the tests cannot be built with the defects; target/guards/tree has their source".into());
         }
-        let messages = String::from_utf8(output.stdout)?;
         Ok(Self(messages.lines().filter_map(|message| serde_json::from_str(message).ok()).collect()))
     }
 
@@ -119,6 +125,10 @@ impl Binaries {
             .current_dir(&package)
             .env("CARGO_MANIFEST_DIR", &package)
             .env(copy::VARIABLE, defect.unwrap_or_default());
+        // Some defects show only at full size. The binary `quorate` would refuse this variable as an unknown setting.
+        if tests.package == "quorate" {
+            command.env("QUORATE_TESTS", "long");
+        }
         let output = command.stdin(Stdio::null()).stderr(Stdio::null()).output()?;
         Ok(outcome(output.status.code(), &String::from_utf8_lossy(&output.stdout)))
     }
