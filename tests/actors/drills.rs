@@ -277,6 +277,7 @@ async fn d23_a_retry_after_a_lost_reply_finds_its_own_decision() {
     let primary = one.primary(&path("r")).await.unwrap();
     let history = one.primary_history(id, 10).await.unwrap();
     assert_eq!(history.len(), 1, "decided only once");
+    assert_eq!(world.store.activity()[&StoreOp::PrimaryCas].calls, 2, "the commit was retried");
     assert_eq!((Some(history[0].epoch), history[0].current.clone()), (primary.epoch, Some(primary.storage)));
 }
 

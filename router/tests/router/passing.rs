@@ -60,7 +60,10 @@ async fn long_messages_pass_and_a_slow_node_slows_the_client_down() {
         client.client_streaming(Client::request("a", messages), method, BytesCodec).await.map(|_| ())
     });
     wait::until("a node has the call", LIMIT, || world.nodes.iter().any(|node| !node.seen("Wait").is_empty())).await;
-    world.client.put("Put", "a", "one").await.unwrap();
+    // Several, because the first ones can overtake the messages that fill the window.
+    for _ in 0..30 {
+        wait::within("a short write", LIMIT, world.client.put("Put", "a", "one")).await.unwrap();
+    }
     assert!(taken.load(Ordering::Relaxed) < 500, "{taken:?} of 1,000");
     waiting.abort();
     wait::until("the node's call is cancelled", LIMIT, || world.nodes.iter().any(|node| node.cancelled() == 1)).await;

@@ -50,6 +50,8 @@ async fn while_the_database_hangs_the_last_state_is_answered_at_once_with_its_ag
     let old = 2_000 + u64::try_from(skipped.as_millis()).unwrap();
     let is_old = async || world.get("/api/v1/status").await["age_ms"].as_u64().unwrap() > old;
     wait::until_async("the answer says its age", LIMIT, is_old).await;
+    // Only now is no fresh state to be had.
+    assert_eq!(get_at_once(&world, "/api/v1/status").await.0, StatusCode::OK);
 }
 
 #[actix_web::test]

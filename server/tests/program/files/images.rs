@@ -111,6 +111,8 @@ fn an_idle_replica_is_scrubbed_and_repaired_without_a_command() {
     files.flags.push("--verify-every=1s".to_owned());
     files.sidecar(follower);
     files.site.until_in_sync("s1");
+    // Otherwise a check after the start may find the damage.
+    allowances::repeat_until_undisturbed("they are verified again", || files.site.ask("s1", "verify").0 == 0);
     files.flip(follower, MARKER);
     files.until_repaired(follower, "does not match its checksum");
 }
