@@ -2,7 +2,7 @@
 
 use crate::{
     replication::{DEAD, PROMPTLY, cancelled, hangs, heals, outdated_on_g3, replicate, succeeds, up_to_date},
-    world::{LIMIT, World, ms, verdict},
+    world::{LIMIT, World, ms, path, storage, verdict},
 };
 use quorate::{
     replication::{CancelReason, Replication},
@@ -121,4 +121,35 @@ async fn a_new_registration_continues_with_the_replicas_of_the_former_one() {
     assert!(world.store.supervisor_remove(&one.voter().unwrap()).await.unwrap());
     assert_eq!(cancelled(&mut events).await, CancelReason::ClaimLost);
     heals(&world, "r", PROMPTLY).await;
+}
+
+/// The retry finds no claim, because the first attempt has ended it.
+#[actix::test]
+async fn a_copy_counts_although_the_response_to_its_commit_was_lost() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    let progress = replicate(&one, succeeds).await.progress();
+    world.store.lose_answer(Some(StoreOp::ReplicationEnd));
+
+    outdated_on_g3(&world, &one, "r").await;
+    heals(&world, "r", PROMPTLY).await;
+    wait::until("the transfer ends", LIMIT, || progress.borrow().running == 0).await;
+    assert_eq!((progress.borrow().copied, progress.borrow().cancelled), (1, 0));
+}
+
+#[actix::test]
+async fn a_copy_does_not_count_if_the_primary_changes_before_its_commit() {
+    let world = World::new(Profile::Default);
+    let one = world.supervisor("s1").await;
+    let replication = replicate(&one, succeeds).await;
+    let mut events = replication.events();
+    world.store.hold(StoreOp::ReplicationEnd);
+    outdated_on_g3(&world, &one, "r").await;
+    wait::until("the copy is being recorded", LIMIT, || world.store.held(StoreOp::ReplicationEnd) == 1).await;
+
+    world.node("g1").answers(DEAD);
+    verdict(&one, "g1", Verdict::Unhealthy).await;
+    assert_eq!(one.primary(&path("r")).await.unwrap().storage, storage("g2"));
+    world.store.release(StoreOp::ReplicationEnd);
+    assert_eq!(cancelled(&mut events).await, CancelReason::NotRecorded);
 }

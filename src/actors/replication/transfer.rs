@@ -4,6 +4,7 @@ use super::last_round::LastRound;
 use crate::{
     rules::{
         backoff::Backoff,
+        election::Target,
         ids::{NodeId, Voter},
         replication::{CancelReason, ReplicationOptions},
     },
@@ -159,7 +160,7 @@ impl Recorder {
             if matches!(outcome, Outcome::Cancelled(CancelReason::Stopped)) { Duration::ZERO } else { LEASE };
         let (began, mut retry) = (Instant::now(), RECORD);
         loop {
-            match self.call(|store| store.replication_end(voter, replica, &result)).await {
+            match self.end_claim(voter, replica, &result).await {
                 Ok(false) if matches!(outcome, Outcome::Copied) => {
                     return Outcome::Cancelled(CancelReason::NotRecorded);
                 }
@@ -173,6 +174,25 @@ impl Recorder {
             Outcome::Copied => Outcome::Cancelled(CancelReason::NotRecorded),
             Outcome::Failed { .. } | Outcome::Cancelled(_) => outcome,
         }
+    }
+
+    /// Returns whether the database has the result, from this attempt or, for a copy, from an earlier one.
+    async fn end_claim(
+        &self,
+        voter: &Voter,
+        replica: &ClaimedReplication,
+        result: &ReplicationResult,
+    ) -> Result<bool, String> {
+        let has_ended = self.call(|store| store.replication_end(voter, replica, result)).await?;
+        if has_ended || !matches!(result, ReplicationResult::Copied) {
+            return Ok(has_ended);
+        }
+
+        // The claim is also gone if an attempt has committed whose response was lost or late. Only the replica shows that.
+        let repository = Target::Id(replica.repository);
+        let found = self.call(|_| self.store.election_facts(&repository)).await?;
+        let mut recorded = found.iter().flat_map(|found| &found.facts.replicas);
+        Ok(recorded.any(|recorded| recorded.storage == replica.target && recorded.generation >= replica.generation))
     }
 
     /// Releases the claim of a transfer that no longer runs.
