@@ -1,10 +1,9 @@
 //! Very many nodes: if all are probed at once, most answers arrive too late.
 
 use crate::world::{World, ms, storage, vs};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, poll_immediate};
 use quorate::{
     Error, HealthClients,
-    config::NodeConfig,
     rules::{
         health::{
             consensus::Opinion,
@@ -19,15 +18,20 @@ use quorate::{
     transport::{HealthProbe, HealthStream},
 };
 use quorate_test_support::sized;
-use rustix::time::{ClockId, clock_gettime};
 use std::{
+    pin::pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
+        mpsc,
     },
     time::Duration,
 };
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::{
+    runtime::Builder,
+    task::{spawn_blocking, yield_now},
+    time::{Instant, sleep_until, timeout},
+};
 
 /// Processes the answers of all nodes one after the other, like a single CPU.
 struct Processor {
@@ -113,23 +117,29 @@ async fn thousands_of_nodes_are_probed_at_a_limited_rate() {
     assert!((24_000..=36_000).contains(&asked), "{asked} in 7.5 s: 4,000 per second, not 10 for each node");
 }
 
-/// The event loop would neither probe nor vote meanwhile, and its supervisor would recuse itself.
-#[actix::test]
-async fn a_configuration_with_thousands_of_nodes_is_checked_on_another_thread() {
-    let world = World::new(Profile::Default);
-    let supervisor = world.supervisor("s1").await;
-    let work = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
-    let mut large = world.config("s1");
-    let node = |number| NodeConfig::new(storage(&format!("n{number}")), format!("tcp://n{number}:1"));
-    large.virtual_storages[0].nodes = (0..20_000).map(node).collect();
-    large.health.thresholds.fall = 0;
-    let began = work();
-    assert!(large.validate().is_err() && large.warnings().is_empty());
-    let whole = work() - began;
-    let (reloaded, started) = (large.clone(), large.clone());
-    let began = work();
-    let refused = (supervisor.reload(reloaded).await, world.assemble(started).await.map(drop));
-    let here = work() - began;
-    assert!(matches!(refused, (Err(Error::Config(_)), Err(Error::Config(_)))), "{refused:?}");
-    assert!(here < whole / 4, "{here:?} of {whole:?}");
+/// With thousands of nodes the event loop would neither probe nor vote meanwhile, and its supervisor would recuse itself.
+#[test]
+fn a_configuration_is_checked_on_another_thread() {
+    let runtime = || Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
+    actix::System::with_tokio_rt(runtime).block_on(async {
+        let world = World::new(Profile::Default);
+        let supervisor = world.supervisor("s1").await;
+        let mut invalid = world.config("s1");
+        invalid.health.thresholds.fall = 0;
+
+        // While the only other thread is occupied, a refusal could come only from this one.
+        let (release, released) = mpsc::channel::<()>();
+        spawn_blocking(move || released.recv());
+        let mut reload = pin!(supervisor.reload(invalid.clone()));
+        let mut start = pin!(world.assemble(invalid));
+        for _ in 0..100 {
+            assert!(poll_immediate(&mut reload).await.is_none(), "a reload checks on the event loop");
+            assert!(poll_immediate(&mut start).await.is_none(), "a start checks on the event loop");
+            yield_now().await;
+        }
+
+        drop(release);
+        let refused = (reload.await, start.await.map(drop));
+        assert!(matches!(refused, (Err(Error::Config(_)), Err(Error::Config(_)))), "{refused:?}");
+    });
 }
