@@ -25,6 +25,8 @@ pub(crate) struct Habits {
     /// Its library ends each write with INTERNAL, every second one after the commit.
     pub(crate) is_ambiguous: bool,
     pub(crate) ignores_imports: bool,
+    /// It reads each upload before it responds. Only without sidecars.
+    pub(crate) never_responds_early: bool,
 }
 
 /// Nodes are counted from 1.
@@ -112,7 +114,7 @@ impl World {
         Ok(())
     }
 
-    fn change_habits(&self, node: usize, change: impl FnOnce(&mut Habits)) {
+    pub(crate) fn change_habits(&self, node: usize, change: impl FnOnce(&mut Habits)) {
         change(&mut lock(&lock(&self.nodes)[node - 1].habits));
     }
 

@@ -135,10 +135,9 @@ impl Client {
     /// Sends its parts with pauses, and sometimes gives up meanwhile.
     async fn upload(&mut self, router: Channel, path: &str, upload: Upload, name: Name<'_>) -> Result<(), Status> {
         let pause = Duration::from_millis(if self.random.bool() { 0 } else { self.random.u64(..200) });
-        let mut call = named(request(upload.stream(pause), path, PATIENCE), name);
-        upload.describe(call.metadata_mut());
         let patience = if self.random.u8(..) < 32 { pause * 2 } else { PATIENCE + Duration::from_secs(1) };
-        timeout(patience, upload::send(router, call)).await.unwrap_or_else(|_| Err(Status::cancelled("it gives up")))
+        let sending = send_upload(router, path, upload, name, pause);
+        timeout(patience, sending).await.unwrap_or_else(|_| Err(Status::cancelled("it gives up")))
     }
 
     /// Writes as an application with a supervisor of its own: looks up the primary, calls it, and acknowledges the write.
@@ -315,6 +314,19 @@ pub(crate) async fn put(
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the router does not answer"))).map(drop)
 }
 
+/// Sends each part after this pause.
+pub(crate) async fn send_upload(
+    router: Channel,
+    path: &str,
+    upload: Upload,
+    name: Name<'_>,
+    pause: Duration,
+) -> Result<(), Status> {
+    let mut call = named(request(upload.stream(pause), path, PATIENCE), name);
+    upload.describe(call.metadata_mut());
+    upload::send(router, call).await
+}
+
 pub(crate) async fn list(router: Channel, path: &str, from: Option<&'static str>) -> Result<Vec<Entry>, Status> {
     let mut call = request(ListRequest {}, path, PATIENCE);
     if let Some(from) = from {
@@ -324,7 +336,7 @@ pub(crate) async fn list(router: Channel, path: &str, from: Option<&'static str>
     timeout(PATIENCE, all).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
 }
 
-fn ending(result: &Result<(), Status>) -> Ending {
+pub(crate) fn ending(result: &Result<(), Status>) -> Ending {
     let Err(status) = result else { return Ending::Acknowledged };
     let reason = status.get_details_error_info().map(|info| info.reason).unwrap_or_default();
     if matches!(&*reason, "NO_NODE" | "TOO_MANY_WAIT") || never_arrived(status) {

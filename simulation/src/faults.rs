@@ -230,7 +230,7 @@ impl World {
         running.supervisor.storage_lost(&node_id(node)).await.is_ok()
     }
 
-    fn all_machines(&self) -> Vec<Machine> {
+    pub(crate) fn all_machines(&self) -> Vec<Machine> {
         let nodes = (1..=self.count.1).map(Machine::Node);
         nodes.chain((1..=self.count.0).map(Machine::Supervisor)).chain([Machine::Database, Machine::Clients]).collect()
     }
@@ -294,6 +294,7 @@ impl World {
             }
             Event::ElectionRace { repository, node } => self.race_elections(repository, node, step.lasting).await,
             Event::CopyRace { repository, supervisor } => self.race_copies(repository, supervisor).await,
+            Event::Sequence(sequence) => self.play_sequence(sequence).await,
             Event::MixUpAddresses => self.mix_up_addresses(step.lasting).await,
             Event::AmbiguousStatuses(number) => self.send_ambiguous_statuses(number, step.lasting).await,
             Event::LoseData(node, _) => {

@@ -5,6 +5,7 @@ use crate::{
     faults::World,
     network::Machine,
     node::{lock, node_id, virtual_storage},
+    plan::Event,
     records::Ending,
 };
 use quorate::{
@@ -96,11 +97,15 @@ impl World {
     /// Supervisors and routers reach each node at the address of the one before.
     pub(crate) async fn mix_up_addresses(&self, lasting: Duration) {
         self.network.rotate_addresses(Some(self.count.1));
-        // Otherwise only the routers' new connections go astray, and no probe notices it.
         if lasting.as_millis().is_multiple_of(2) {
             for node in 1..=self.count.1 {
                 self.disconnect_supervisors(node, self.count.0);
             }
+        } else {
+            // Only new connections go astray, and no probe notices it. A router needs one for another primary.
+            let to = self.next_node(self.recorded_primary(0).await);
+            self.operate(&Event::Move { repository: 0, to }, Duration::ZERO).await;
+            self.write_to_all().await;
         }
         sleep(lasting).await;
         self.network.rotate_addresses(None);
@@ -112,7 +117,7 @@ impl World {
         }
     }
 
-    fn next_node(&self, node: usize) -> usize {
+    pub(crate) fn next_node(&self, node: usize) -> usize {
         node % self.count.1 + 1
     }
 

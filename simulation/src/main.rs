@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `plan` | what goes wrong and when, drawn from the seed |
 //! | `history` | the course of one history |
-//! | `faults`, `races`, `removal`, `identities`, `assumptions` | carry the plan out |
+//! | `faults`, `races`, `sequences`, `removal`, `identities`, `assumptions` | carry the plan out |
 //! | `records` | what clients were told, and the promises that must hold |
 //! | `database_calls` | checks each election when it is committed, and finds loops without a pause |
 //! | `network`, `seeded`, `memory` | delays, partitions and dead machines; clocks and random numbers; memory in use |
@@ -35,6 +35,7 @@ mod removal;
 mod reports;
 mod search;
 mod seeded;
+mod sequences;
 mod shrink;
 mod sidecar;
 mod supervisor;

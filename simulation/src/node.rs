@@ -109,6 +109,7 @@ impl Node {
             number: self.number,
             logs: Arc::clone(&self.disk.logs),
             epochs: Mutex::default(),
+            habits: Arc::clone(&self.habits),
             process,
             records: records.clone(),
         });
@@ -166,6 +167,7 @@ struct Service {
     logs: Arc<Mutex<Logs>>,
     /// The epoch of the last write to each repository.
     epochs: Mutex<BTreeMap<i64, Epoch>>,
+    habits: Arc<Mutex<Habits>>,
     process: Process,
     records: Records,
 }
@@ -343,13 +345,14 @@ impl tower::Service<http::Request<Body>> for Blobs {
             async move {
                 let upload =
                     Upload::of(request.metadata()).ok_or_else(|| Status::invalid_argument("no description"))?;
+                let responds_early = upload.responds_early && !lock(&blobs.service.habits).never_responds_early;
                 // The status is the last item of a stream, with `quorate-applied` as its metadata.
                 let ended = blobs.upload(upload, request).map(|written| {
                     Err(written
                         .map_or_else(|status| status, |done| Status::with_metadata(Code::Ok, "", done.into_parts().0)))
                 });
-                let ended = if upload.responds_early { ended.boxed() } else { std::future::ready(ended.await).boxed() };
-                let early = stream::iter(upload.responds_early.then(|| Ok(Bytes::new())));
+                let ended = if responds_early { ended.boxed() } else { std::future::ready(ended.await).boxed() };
+                let early = stream::iter(responds_early.then(|| Ok(Bytes::new())));
                 Ok::<_, Status>(Response::new(early.chain(ended.into_stream())))
             }
         });

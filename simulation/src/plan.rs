@@ -5,6 +5,7 @@ use crate::{
     identities::Confusion,
     network::Machine,
     placement::Change,
+    sequences::Sequence,
 };
 use quorate::store::StoreOp;
 use std::time::Duration;
@@ -115,6 +116,8 @@ pub(crate) enum Event {
         repository: usize,
         supervisor: usize,
     },
+    /// Only without sidecars, and alone in the last phase.
+    Sequence(Sequence),
     Balance,
     Reload(usize),
     /// A further repository is created, removed, and created again. Only with sidecars.
@@ -239,6 +242,11 @@ impl Plan {
             let other = &phases[0].steps[0];
             let at = other.at + other.lasting.min(Duration::from_millis(random.u64(0..1_000)));
             phases[0].steps.push(Step { number: number + 6, at, lasting: lasting(&mut random), what });
+        }
+        if !has_sidecars && !has_moves && seed % 4 == 2 {
+            let what = Event::Sequence(Sequence::of(seed / 4, nodes, repeats));
+            let step = Step { number: number + 1, at: Duration::ZERO, lasting: Duration::ZERO, what };
+            phases.push(Phase { steps: vec![step], loss: None, away: Duration::ZERO });
         }
         Plan {
             habits,

@@ -39,11 +39,16 @@ impl World {
         slow(Duration::ZERO);
     }
 
-    /// Lets copies and forwarded writes overtake each other.
-    pub(crate) async fn race_copies(&self, repository: usize, supervisor: usize) {
+    /// The node that the database has as primary, or else the first.
+    pub(crate) async fn recorded_primary(&self, repository: usize) -> usize {
         let read = self.database.election_facts(&Target::Id(self.repositories[repository].1)).await;
         let recorded = read.ok().flatten().and_then(|read| read.facts.primary);
-        let primary = (1..=self.count.1).find(|node| Some(node_id(*node).storage) == recorded).unwrap_or(1);
+        (1..=self.count.1).find(|node| Some(node_id(*node).storage) == recorded).unwrap_or(1)
+    }
+
+    /// Lets copies and forwarded writes overtake each other.
+    pub(crate) async fn race_copies(&self, repository: usize, supervisor: usize) {
+        let primary = self.recorded_primary(repository).await;
         let outdated = primary % self.count.1 + 1;
         let slow = |by| {
             for other in (1..=self.count.1).filter(|other| *other != outdated) {

@@ -47,6 +47,16 @@ impl Upload {
         Self { entry, parts: random.u32(1..=5), size, takes, responds_early: random.bool() }
     }
 
+    /// One small part that takes so long to apply.
+    pub(crate) fn slow(entry: Entry, takes: Duration) -> Self {
+        Self { entry, parts: 1, size: 1, takes: takes.as_millis() as u32, responds_early: false }
+    }
+
+    /// More than a connection takes before the node reads, and less than the router keeps for a retry.
+    pub(crate) fn large(entry: Entry) -> Self {
+        Self { entry, parts: 15, size: 200_000, takes: 0, responds_early: true }
+    }
+
     pub(crate) fn of(metadata: &MetadataMap) -> Option<Self> {
         let numbers: Vec<u32> = metadata.get(KEY)?.to_str().ok()?.split(' ').flat_map(str::parse).collect();
         let [entry, parts, size, takes, early] = numbers[..] else { return None };

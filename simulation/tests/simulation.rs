@@ -51,7 +51,7 @@ fn keep_all_promises(flags: &[&str], seeds: u32, further_minimums: &[(&str, f64)
 
 #[test]
 fn simulated_clusters_keep_all_promises() {
-    keep_all_promises(&[], if is_long() { 60 } else { 4 }, &[]);
+    keep_all_promises(&[], if is_long() { 60 } else { 4 }, &[("sequences", 0.1)]);
 }
 
 #[test]
