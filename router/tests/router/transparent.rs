@@ -9,6 +9,7 @@ use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use quorate::{rules::sidecar::WHOLE_KEY, testing::wait, transport::grpc::grpc_timeout};
+use quorate_test_support::clock::at_once;
 use std::{
     future::pending,
     sync::{
@@ -94,12 +95,10 @@ async fn large_metadata_passes_in_both_directions_up_to_a_limit_that_is_named() 
     };
     let world = World::scripted(|_| {}, echo).await;
     let (client, large) = (RawClient::to(&world).await, "x".repeat(1_000_000));
-    // A debug build on a busy machine decodes it for so long that the node, on the same thread, can miss its health checks.
-    let passes = async || {
-        let status = client.call("Put", &[("x-large", &large)], b"").await.status;
-        status.code() == Code::Ok && status.metadata().get("x-large").is_some_and(|echo| echo.len() == large.len())
-    };
-    wait::until_async("it passes", LIMIT, passes).await;
+    // Client and node share the supervisor's thread, and a debug build decodes for seconds. No probe may expire meanwhile.
+    let status = at_once(client.call("Put", &[("x-large", &large)], b"")).await.status;
+    assert_eq!(status.code(), Code::Ok, "{}", status.message());
+    assert_eq!(status.metadata().get("x-large").map(|echo| echo.len()), Some(large.len()));
     let status = client.call("Put", &[("x-large", &large), ("x-more", &large)], b"").await.status;
     assert!(status.code() == Code::ResourceExhausted && status.message().contains("1048576"), "{status:?}");
     world.end().await;

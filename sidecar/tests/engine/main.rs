@@ -268,7 +268,8 @@ async fn a_request_that_breaks_off_or_is_too_large_has_no_effect() {
     assert!(matches!(broken, Err(Error::Incomplete(_))), "{broken:?}");
     let large = cluster.attempt(2, None, request("Append", "a", upload(2))).await.unwrap_err();
     assert_eq!(large.to_string(), "the request is larger than `write_bytes_max`, 1000000 bytes");
-    assert_eq!((cluster.read("a").await.as_str(), files(&cluster, 0, "spool")), ("first", 0));
+    assert_eq!(cluster.read("a").await, "first");
+    until("another thread has removed their files", async || files(&cluster, 0, "spool") == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
