@@ -48,6 +48,15 @@ impl Backoff {
     pub(crate) fn times(mut self, count: usize) -> impl Iterator<Item = Duration> {
         std::iter::repeat_with(move || self.pause()).take(count)
     }
+
+    /// The next pauses, as long as their sum is at most `total`.
+    #[cfg(any(test, feature = "runtime"))]
+    pub(crate) fn within(mut self, mut total: Duration) -> impl Iterator<Item = Duration> {
+        std::iter::from_fn(move || {
+            total = total.checked_sub(self.next)?;
+            Some(self.pause())
+        })
+    }
 }
 
 #[cfg(test)]
@@ -65,5 +74,11 @@ mod tests {
         assert_eq!((backoff.pause(), backoff.next()), (10 * MS, 20 * MS));
         backoff.reset();
         assert_eq!(backoff.next(), 10 * MS);
+    }
+
+    #[test]
+    fn pauses_end_before_their_sum_exceeds_the_total() {
+        let count = |total| Backoff::new(10 * MS, 50 * MS).within(total * MS).count();
+        assert_eq!([9, 10, 119, 120].map(count), [0, 1, 3, 4]);
     }
 }

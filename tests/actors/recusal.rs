@@ -1,9 +1,13 @@
 //! Supervisors that lost the network or were suspended do no harm. The contrasts are among the guards.
 
-use crate::world::{LIMIT, World, ms, node, path, verdict};
+use crate::{
+    bulk_failover::led_by_g1,
+    world::{LIMIT, World, ms, node, path, storage, verdict},
+};
 use quorate::{
-    Supervisor,
+    Error, Supervisor,
     rules::{
+        election::WaitReason,
         health::{
             Verdict,
             consensus::Opinion,
@@ -189,6 +193,44 @@ async fn a_supervisor_that_was_suspended_abstains_for_a_round() {
     assert!(began.elapsed() >= ms(1_600), "{:?}", began.elapsed());
     wait::until_async("its row says so", LIMIT, async || abstaining(&world).await == 0).await;
     verdict(&one.supervisor, "g1", Verdict::Healthy).await;
+}
+
+/// The only supervisor, just after a stall. `g1` is primary of three repositories.
+async fn stalled(world: &mut World) -> Eye {
+    let one = eye(world, "s1", |_| {}).await;
+    led_by_g1(&world.store, 3).await;
+    tokio::time::sleep(ms(1_000)).await;
+    tokio::time::advance(ms(1_000)).await;
+    wait::until_async("its row says so", LIMIT, async || abstaining(world).await == 1).await;
+    one
+}
+
+#[actix::test]
+async fn a_switchover_outlasts_a_stall_of_its_supervisor() {
+    let one = stalled(&mut World::new(Profile::Default)).await;
+    let primary = one.supervisor.switchover(&path("r0"), &storage("g2"), None).await.unwrap();
+    assert_eq!((primary.storage, one.supervisor.recused()), (storage("g2"), None));
+}
+
+#[actix::test]
+async fn a_drain_outlasts_a_stall_of_its_supervisor() {
+    let one = stalled(&mut World::new(Profile::Default)).await;
+    one.supervisor.drain(&node("g1")).await.unwrap();
+    let result = one.supervisor.move_primaries(&node("g1"), |_| {}).await.unwrap();
+    assert_eq!((result.moved, result.remaining, one.supervisor.recused()), (3, 0, None));
+}
+
+#[actix::test]
+async fn planned_changes_of_a_supervisor_that_stays_recused_end_within_the_request_timeout() {
+    let one = stalled(&mut World::new(Profile::Default)).await;
+    one.silence();
+    one.supervisor.drain(&node("g1")).await.unwrap();
+    let limit = one.supervisor.config().request_timeout;
+    let switched =
+        wait::within("switchover", limit, one.supervisor.switchover(&path("r0"), &storage("g2"), None)).await;
+    assert!(matches!(switched, Err(Error::SwitchoverRefused { .. })), "{switched:?}");
+    let drained = wait::within("drain", limit, one.supervisor.move_primaries(&node("g1"), |_| {})).await;
+    assert!(matches!(drained, Err(Error::ElectionPending(WaitReason::Recused))), "{drained:?}");
 }
 
 #[actix::test]

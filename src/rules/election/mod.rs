@@ -389,7 +389,11 @@ fn no_candidate(storage: Storage, epoch: Option<Epoch>, why: Reason) -> NoCandid
 }
 
 /// Returns why this proposer may not commit a change now. Policy `half` has no such rule, like Praefect.
-fn reason_to_wait(supervisors: &[SupervisorRow], settings: &Settings, proposer: &Voter) -> Option<WaitReason> {
+pub(crate) fn reason_to_wait(
+    supervisors: &[SupervisorRow],
+    settings: &Settings,
+    proposer: &Voter,
+) -> Option<WaitReason> {
     if settings.policy == QuorumPolicy::Half {
         return None;
     }

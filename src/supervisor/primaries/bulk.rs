@@ -1,13 +1,16 @@
 //! Planned moves of many primaries: off a draining storage, and back to an even spread.
 
-use super::switchover::{RunningWrite, new_decision};
+use super::{
+    RECUSAL_PAUSES,
+    switchover::{RunningWrite, new_decision},
+};
 use crate::{
     actors::commit,
     config::ElectionStrategy,
     error::Error,
     rules::{
         backoff::Backoff,
-        election::{Primary, Reason, StorageAttributes},
+        election::{Primary, Reason, StorageAttributes, WaitReason, reason_to_wait},
         epoch::Epoch,
         failover::{self, FailoverChange, FailoverFacts, Stranded, balance, follow_all, hand_over, reassign, stranded},
         health::Verdict,
@@ -85,7 +88,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// wait meanwhile, if the node has a fence. Ends when the storage is primary of nothing that could move, and counts what
     /// is left then. `progress` is called after each batch that moved something. Another supervisor can continue if this one
     /// ends. Errors: see [`Supervisor::drain`], and [`Error::ElectionPending`] while this supervisor may not change
-    /// primaries.
+    /// primaries. If it is recused, it first waits up to `request_timeout`.
     pub async fn move_primaries(
         &self,
         node: &NodeId,
@@ -101,12 +104,20 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
         if result.leads_virtual_storage || matches!(primaries, Primaries::Common(_)) {
             return Ok(result);
         }
+        let mut recusal_pauses = RECUSAL_PAUSES.within(self.inner.request_timeout);
         for _ in 0..PASSES_MAX {
             let (mut after, mut is_complete, mut has_lost) = (Some(RepositoryId(i64::MIN)), true, false);
             (result.remaining, result.stranded, result.contended) = Default::default();
             while let Some(position) = after {
                 let mut staying = Vec::new();
+                let mut was_recused = false;
                 let choose = |facts: &FailoverFacts, settings: &Settings, voter: &Voter| {
+                    if facts.read() > 0
+                        && reason_to_wait(&facts.supervisors, settings, voter) == Some(WaitReason::Recused)
+                    {
+                        was_recused = true;
+                        return Ok(Vec::new());
+                    }
                     if let Primaries::Follow(to) = &primaries {
                         let repositories = follow_all(facts, settings, voter, to);
                         let evidence = serde_json::json!({ "to": to });
@@ -117,8 +128,12 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
                     Ok(moves)
                 };
                 let batch = self.move_next(node, position, &mut limit, RunningWrite::Await, choose).await?;
-                after = batch.facts.until;
                 result.moved = result.moved.saturating_add(len(batch.moved.len()));
+                if was_recused {
+                    sleep(recusal_pauses.next().ok_or(Error::ElectionPending(WaitReason::Recused))?).await;
+                    continue;
+                }
+                after = batch.facts.until;
                 let stay = batch.facts.read().saturating_sub(batch.moved.len());
                 result.remaining = result.remaining.saturating_add(len(stay));
                 result.stranded.extend(staying.into_iter().take(NAMED_MAX.saturating_sub(result.stranded.len())));

@@ -15,3 +15,9 @@ mod switchover;
 pub use bulk::MovedPrimaries;
 pub(super) use handover::Handover;
 pub(super) use switchover::{Occasion, RunningWrite};
+
+use crate::rules::backoff::Backoff;
+use std::time::Duration;
+
+/// Pauses of an operator's change while this supervisor is recused. After a stall that lasts one round of probes.
+const RECUSAL_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));

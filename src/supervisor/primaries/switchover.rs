@@ -1,12 +1,12 @@
 //! The planned change of one repository's primary.
 
-use super::handover::HeldWrites;
+use super::{RECUSAL_PAUSES, handover::HeldWrites};
 use crate::{
     actors::{ElectorConfig, RunningWrites as _, commit, decision_id, proposal},
     error::Error,
     rules::{
         backoff::Backoff,
-        election::{ElectionFacts, Primary, Target, check_switchover},
+        election::{ElectionFacts, Primary, Refusal, SwitchoverRefusal, Target, WaitReason, check_switchover},
         epoch::Epoch,
         failover::FailoverChange,
         ids::{DecisionId, NodeId, Storage},
@@ -43,6 +43,10 @@ pub(crate) struct Occasion {
 /// Pauses after a write changed the repository meanwhile.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50)).at_once();
 
+/// The refusals that a recusal causes. The verdict is missing if no other supervisor takes part.
+const TRANSIENT: [SwitchoverRefusal; 2] =
+    [SwitchoverRefusal::Waits(WaitReason::Recused), SwitchoverRefusal::NotCandidate(Refusal::Undecided)];
+
 /// Maximum time for a replica to accept the new epoch.
 const ANNOUNCEMENT: Duration = Duration::from_millis(100);
 
@@ -50,7 +54,7 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Makes another storage the primary of a repository, and returns the primary under its new epoch. If the old primary has a
     /// fence, new writes wait, and running ones get up to 5 seconds to end. Later writes under the old epoch are not acknowledged;
     /// their clients look up the primary and retry them. Changes nothing if the storage is
-    /// primary already.
+    /// primary already. Waits up to `request_timeout` while this supervisor is recused, or the storage has no verdict.
     ///
     /// With `expected` only if the repository is still under that epoch. Errors: [`Error::StaleEpoch`] if it is not,
     /// [`Error::SwitchoverRefused`] with the rule that forbids it, [`Error::RepositoryNotFound`], and
@@ -63,17 +67,22 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     #[doc(hidden)]
     pub async fn switchover_from(
         &self,
-        read: ElectionSnapshot,
+        mut read: ElectionSnapshot,
         to: &Storage,
         expected: Option<Epoch>,
     ) -> Result<Primary, Error> {
-        self.change_primary(
-            read,
-            to,
-            expected,
-            Occasion { why: "switchover", writes: RunningWrite::Await, renews: false },
-        )
-        .await
+        let target = Target::Id(read.facts.repository);
+        let occasion = Occasion { why: "switchover", writes: RunningWrite::Await, renews: false };
+        let mut pauses = RECUSAL_PAUSES.within(self.inner.request_timeout);
+        loop {
+            match (self.change_primary(read, to, expected, occasion).await, pauses.next()) {
+                (Err(Error::SwitchoverRefused { why, .. }), Some(pause)) if TRANSIENT.contains(&why) => {
+                    sleep(pause).await
+                }
+                (result, _) => return result,
+            }
+            read = self.repository(&target).await?;
+        }
     }
 
     pub(crate) async fn change_primary(
