@@ -139,22 +139,25 @@ impl Peer {
             .collect()
     }
 
+    /// Starts a heartbeat, and waits for all that follows from it. A tick during an earlier heartbeat would start none.
+    async fn tick(&self, lab: &Lab, what: &str) {
+        let reads = lab.store.reads();
+        self.manager.send(Tick).await.unwrap();
+        wait::until(&format!("{what}: read back"), LIMIT, || lab.store.reads() > reads && lab.store.is_idle()).await;
+    }
+
     /// Runs one round: every node is probed, the votes are stored, and all votes are read.
     async fn round(&mut self, lab: &Lab, profile: Profile, view: View, what: &str) {
         for (vs, name, up) in view {
             let evidence = if *up { Evidence::Serving } else { Evidence::Hard(Hard::NotServing) };
             self.nodes[&node(vs, name)].0.answers(evidence);
         }
-        let reads = lab.store.reads();
-        self.manager.send(Tick).await.unwrap();
+        self.tick(lab, what).await;
         if profile == Profile::Praefect {
-            return wait::until(&format!("{what}: read back"), LIMIT, || lab.store.reads() > reads).await;
+            return;
         }
-        let registered = || self.shared.voter.borrow().is_some();
-        wait::until(&format!("{what}: registered"), LIMIT, registered).await;
-        // A supervisor whose registration expired first registers again and then probes before it votes. A node needs
-        // `rise` successes to return.
-        wait::until(&format!("{what}: the heartbeat was answered"), LIMIT, || lab.store.reads() > reads).await;
+        // A supervisor whose registration expired has registered again, and probes before it votes. A node needs `rise`
+        // successes to return.
         let (me, wanted) = (self.shared.voter.borrow().clone(), view);
         wait::until_async(&format!("{what}: voted"), LIMIT, async || {
             // Repeated, because a supervisor that only now detects the expiry drops its probe results, and the test has
@@ -175,9 +178,7 @@ impl Peer {
             })
         })
         .await;
-        let reads = lab.store.reads();
-        self.manager.send(Tick).await.unwrap();
-        wait::until(&format!("{what}: read back"), LIMIT, || lab.store.reads() > reads).await;
+        self.tick(lab, what).await;
     }
 }
 
@@ -211,8 +212,8 @@ async fn play(kind: Kind, steps: &'static [Step]) {
                 .map(|(vs, names)| (vs.to_string(), names.iter().map(ToString::to_string).collect()))
                 .collect();
             assert_eq!(local, up(step.view), "{what}: the local view");
-            let last = peer.shared.consensus.borrow().as_ref().map(|known| known.revision);
             wait::until(&format!("{what}: subscribers have the last one"), LIMIT, || {
+                let last = peer.shared.consensus.borrow().as_ref().map(|known| known.revision);
                 peer.told.last().map(|told| told.0.revision) == last
             })
             .await;

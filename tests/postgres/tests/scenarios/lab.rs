@@ -2,7 +2,7 @@
 
 use super::support;
 use diesel::{Connection, RunQueryDsl, SqliteConnection, connection::SimpleConnection};
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
 use quorate::{
     Config,
     rules::{
@@ -85,7 +85,12 @@ impl Lab {
             }
         };
         store.settings_seed(settings).await.unwrap();
-        let store = Arc::new(Watched { inner: store, reads: AtomicU64::new(0), commits: AtomicU64::new(0) });
+        let store = Arc::new(Watched {
+            inner: store,
+            reads: AtomicU64::new(0),
+            commits: AtomicU64::new(0),
+            pending: Arc::default(),
+        });
         Lab { store, kind, file, url, _folder: folder }
     }
 
@@ -239,9 +244,19 @@ pub(crate) struct Watched {
     pub(crate) inner: Arc<dyn Store>,
     reads: AtomicU64,
     commits: AtomicU64,
+    /// Has one more owner for each operation of a voter that has not ended.
+    pending: Arc<()>,
 }
 
 impl Watched {
+    /// Whether no registration, heartbeat, write or read of votes is in flight.
+    pub(crate) fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.pending) == 1
+    }
+    fn track<'a, T: 'a>(&self, operation: Answer<'a, T>) -> Answer<'a, T> {
+        let pending = self.pending.clone();
+        Box::pin(operation.inspect(|_| drop(pending)))
+    }
     pub(crate) fn reads(&self) -> u64 {
         self.reads.load(Ordering::SeqCst)
     }
@@ -258,10 +273,10 @@ impl HealthStore for Watched {
         self.inner.settings_update(wanted)
     }
     fn supervisor_register<'a>(&'a self, registration: &'a Registration) -> Answer<'a, Registered> {
-        self.inner.supervisor_register(registration)
+        self.track(self.inner.supervisor_register(registration))
     }
     fn supervisor_heartbeat<'a>(&'a self, voter: &'a Voter) -> Answer<'a, Heartbeat> {
-        self.inner.supervisor_heartbeat(voter)
+        self.track(self.inner.supervisor_heartbeat(voter))
     }
     fn supervisor_recuse<'a>(
         &'a self,
@@ -288,7 +303,7 @@ impl HealthStore for Watched {
         self.inner.nodes_watch(voter, nodes)
     }
     fn votes_write<'a>(&'a self, voter: &'a Voter, batch: &'a VoteBatch) -> Answer<'a, VotesWritten> {
-        self.inner.votes_write(voter, batch)
+        self.track(self.inner.votes_write(voter, batch))
     }
     fn epochs_given(&self) -> Answer<'_, quorate::rules::epoch::Given> {
         self.inner.epochs_given()
@@ -302,13 +317,12 @@ impl HealthStore for Watched {
         self.inner.era_raise(seen, reported, why)
     }
     fn health_facts(&self) -> Answer<'_, HealthSnapshot> {
-        let read = self.inner.health_facts();
-        let counted: BoxFuture<'_, _> = Box::pin(async move {
+        let read = self.track(self.inner.health_facts());
+        Box::pin(async move {
             let answer = read.await;
             self.reads.fetch_add(1, Ordering::SeqCst);
             answer
-        });
-        counted
+        })
     }
 }
 
