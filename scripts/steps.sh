@@ -136,7 +136,7 @@ perform() {
     fsx) need "${mount_tools[@]}" fsx && VIEW_SEEDS=8 cargo test "${view[@]}" view::tests::random ;;
     searches)
       need postgres && QUORATE_HISTORIES=300 cargo test "${everything[@]}" --test stores --test postgres ::histories &&
-        QUORATE_TESTS=long cargo test --locked --test actors --test properties --test schedules --test simulation
+        TEST_LENGTH=long cargo test --locked --test actors --test properties --test schedules --test simulation
       ;;
     mmap | temporal | optuna)
       need "${history_tools[@]}" python temporal && binaries && SECONDS_OF_FAULTS=120 "$histories/files" "$program" "$1"
@@ -200,9 +200,9 @@ summarize() {
   for step; do
     grep -qs '^FAILED' "$results/$step.result" || continue
     say "the end of the failed step: $step"
-    # Other test binaries follow one that has failed, and would push its panic out.
+    # Backtraces, and the test binaries after one that has failed, would push its panic out.
     if grep -q '^failures:$' "$results/$step.log"; then
-      sed -n '/^failures:$/,/^test result: FAILED/p' "$results/$step.log" | tail -n 100
+      sed -n '/^failures:$/,/^test result: FAILED/p' "$results/$step.log" | grep -Ev '^ +([0-9]+:|at) ' | tail -n 100
     else
       grep -v -e '^ok ' -e ' \.\.\. ok$' "$results/$step.log" | tail -n 60 || true
     fi

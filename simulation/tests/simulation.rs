@@ -1,4 +1,4 @@
-//! Some seconds of simulated clusters, or some minutes with `QUORATE_TESTS=long`. `CONTRIBUTING.md` says how to search longer, and how to
+//! Some seconds of simulated clusters, or some minutes with `TEST_LENGTH=long`. `CONTRIBUTING.md` says how to search longer, and how to
 //! read a history.
 
 #[path = "../src/shrink.rs"]
@@ -18,8 +18,8 @@ const MINIMUMS: [(&str, f64); 6] = [
 ];
 
 fn is_long() -> bool {
-    let length = std::env::var_os("QUORATE_TESTS");
-    assert!(length.as_ref().is_none_or(|length| length == "long"), "QUORATE_TESTS must be `long` or unset");
+    let length = std::env::var_os("TEST_LENGTH");
+    assert!(length.as_ref().is_none_or(|length| length == "long"), "TEST_LENGTH must be `long` or unset");
     length.is_some()
 }
 

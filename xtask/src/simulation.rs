@@ -56,7 +56,7 @@ impl Search {
             Search::Sidecar => cargo
                 .args(SCHEDULES.split(' '))
                 .arg(defect.tests.as_deref().unwrap_or("histories_keep_all_promises"))
-                .envs([("SEEDS", SEEDS), ("QUORATE_TESTS", "long")]),
+                .envs([("SEEDS", SEEDS), ("TEST_LENGTH", "long")]),
         };
         cargo.env(copy::VARIABLE, &defect.name);
         cargo

@@ -22,9 +22,9 @@ pub fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// Picks the size of a test that costs much CPU: `long` with `QUORATE_TESTS=long`, as in `scripts/verify`.
+/// Picks the size of a test that costs much CPU: `long` with `TEST_LENGTH=long`, as in `scripts/verify`.
 pub fn sized<T>(short: T, long: T) -> T {
-    let length = std::env::var_os("QUORATE_TESTS");
-    assert!(length.as_ref().is_none_or(|length| length == "long"), "QUORATE_TESTS must be `long` or unset");
+    let length = std::env::var_os("TEST_LENGTH");
+    assert!(length.as_ref().is_none_or(|length| length == "long"), "TEST_LENGTH must be `long` or unset");
     if length.is_some() { long } else { short }
 }

@@ -127,7 +127,7 @@ impl Binaries {
             .env(copy::VARIABLE, defect.unwrap_or_default());
         // Some defects show only at full size. The binary `quorate` would refuse this variable as an unknown setting.
         if tests.package == "quorate" {
-            command.env("QUORATE_TESTS", "long");
+            command.env("TEST_LENGTH", "long");
         }
         let output = command.stdin(Stdio::null()).stderr(Stdio::null()).output()?;
         Ok(outcome(output.status.code(), &String::from_utf8_lossy(&output.stdout)))
