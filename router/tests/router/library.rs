@@ -47,8 +47,8 @@ impl World<LibraryNode> {
         wait::until("the replicas are equal", LIMIT, || self.nodes.iter().all(|node| node.list("a") == list)).await;
     }
 
-    async fn until_begun(&self, writes: usize) {
-        wait::until("the primary has the write", LIMIT, || self.nodes[0].state().begun == writes).await;
+    async fn until_admitted(&self, writes: usize) {
+        wait::until("the write has its turn", LIMIT, || self.nodes[0].state().admitted == writes).await;
     }
 }
 
@@ -78,7 +78,8 @@ async fn replicas_become_equal_after_a_write_that_was_not_acknowledged() {
 async fn a_write_that_its_replicas_refuse_counts_once_they_have_copied_it() {
     let (world, client) = world().await;
     world.nodes[1..].iter().for_each(|node| node.set(|state| state.refuses_writes = true));
-    assert_eq!(client.call("Put", &[], b"copied").await.status.code(), Code::Ok);
+    let written = client.call("Put", &[], b"copied").await;
+    assert_eq!(written.status.code(), Code::Ok, "{written:?}");
     assert!(world.nodes[1..].iter().any(|node| node.list("a") == ["first", "copied"]));
     world.end().await;
 }
@@ -100,7 +101,7 @@ async fn a_write_during_which_learners_become_members_counts_only_when_one_of_th
             .iter()
             .for_each(|node| node.set(|state| (state.refuses_writes, state.is_full) = (true, are_full)));
         let write = actix::spawn(client.open("Put", &[("grpc-timeout", if are_full { "4S" } else { "60S" })], b"long"));
-        world.until_begun(2).await;
+        world.until_admitted(2).await;
         let generation = world.supervisor.repository(&target("a")).await.unwrap().facts.generation.unwrap();
         for member in &others {
             world.supervisor.generation_set(id, fence.as_ref(), member, generation).await.unwrap();
@@ -120,7 +121,7 @@ async fn a_replica_that_misses_a_write_whose_client_has_gone_is_recorded_as_outd
     world.nodes[2].set(|state| state.is_full = true);
     let mut write = Box::pin(client.open("Put", &[], b"cancelled"));
     assert!(futures_util::poll!(&mut write).is_pending());
-    world.until_begun(2).await;
+    world.until_admitted(2).await;
     drop(write);
     let metric = || quorate::telemetry::prometheus::render(&world.metrics).unwrap().contains("cancelled");
     wait::until("the router has seen the cancellation", LIMIT, metric).await;
@@ -137,7 +138,7 @@ async fn a_planned_change_waits_for_a_running_write() {
         world.create("idle").await;
         world.nodes[0].set(|state| state.takes = Duration::from_millis(1_200));
         let write = actix::spawn(client.open("Put", &[], b"long"));
-        world.until_begun(2).await;
+        world.until_admitted(2).await;
         let (supervisor, g1) = (&world.supervisor, NodeId::new("v".parse().unwrap(), "g1".parse().unwrap()));
         match change {
             "switchover" => drop(supervisor.switchover(&target("a"), &"g2".parse().unwrap(), None).await.unwrap()),
@@ -161,7 +162,7 @@ async fn a_planned_change_goes_on_after_five_seconds_and_the_write_learns_that_i
     let (world, client) = world().await;
     world.nodes[0].set(|state| state.is_blocked = true);
     let write = actix::spawn(client.open("Put", &[], b"endless"));
-    world.until_begun(2).await;
+    world.until_admitted(2).await;
     world.supervisor.switchover(&target("a"), &"g2".parse().unwrap(), None).await.unwrap();
     world.nodes[0].set(|state| state.is_blocked = false);
     assert_eq!(Ended::of(write.await.unwrap().unwrap()).await.reason(), reason(Code::Aborted, "OUTCOME_UNKNOWN"));
@@ -188,7 +189,7 @@ async fn a_request_stream_that_breaks_off_is_not_applied() {
         let request = headers.iter().fold(request, |request, (key, value)| request.header(key, value));
         let (_response, mut stream) = client.send_request(request.body(()).unwrap(), false).unwrap();
         stream.send_data(framed(b"first half"), false).unwrap();
-        world.until_begun(number + 2).await;
+        wait::until("the primary has the write", LIMIT, || world.nodes[0].state().begun == number + 2).await;
         stream.send_reset(h2::Reason::CANCEL);
         wait::until("the write has ended", LIMIT, || world.nodes[0].state().ended == number + 2).await;
         assert_eq!(world.nodes[0].list("a"), ["first"]);
@@ -225,7 +226,7 @@ async fn metadata_that_a_node_does_not_accept_ends_no_other_call() {
     let (world, client) = world().await;
     world.nodes[0].set(|state| state.is_blocked = true);
     let other = actix::spawn(client.open("Put", &[], b"other"));
-    world.until_begun(2).await;
+    world.until_admitted(2).await;
     let refused = client.call("Put", &[("x-large", &"a~".repeat(100_000))], b"").await;
     assert_ne!(refused.status.code(), Code::Ok);
     world.nodes[0].set(|state| state.is_blocked = false);
@@ -238,7 +239,7 @@ async fn a_write_whose_client_has_gone_before_its_turn_is_not_applied() {
     let (world, client) = world().await;
     world.nodes[0].set(|state| state.is_blocked = true);
     let running = actix::spawn(client.open("Put", &[], b"running"));
-    world.until_begun(2).await;
+    world.until_admitted(2).await;
     let late = client.call("Put", &[("grpc-timeout", "1S")], b"late").await;
     assert_ne!(late.status.code(), Code::Ok);
     world.nodes[0].set(|state| state.is_blocked = false);

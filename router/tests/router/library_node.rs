@@ -25,6 +25,8 @@ pub struct State {
     /// Number of writes whose request is being received or applied, and of those that have ended.
     pub begun: usize,
     pub ended: usize,
+    /// Number of writes that have got their turn.
+    pub admitted: usize,
     /// The time of each write.
     pub takes: Duration,
     /// Whether writes to `a` wait.
@@ -99,6 +101,7 @@ impl Data {
     }
 
     async fn append(self, path: String, entry: String) -> Result<Bytes, Status> {
+        self.0.send_modify(|state| state.admitted += 1);
         self.0.subscribe().wait_for(|state| !state.is_blocked || path != "a").await.unwrap();
         let takes = self.0.borrow().takes;
         tokio::time::sleep(takes).await;

@@ -167,7 +167,8 @@ async fn a_burst_of_cancellations_ends_no_other_call() {
     }
     start("Watch").0.await.unwrap();
     permits.add_permits(1);
-    let mut response = write.await.unwrap().into_body();
+    let (head, mut response) = write.await.unwrap().into_parts();
+    assert_eq!(head.headers.get("grpc-message"), None);
     while response.data().await.transpose().unwrap().is_some() {}
     assert_eq!(response.trailers().await.unwrap().unwrap()["grpc-status"], "0");
     world.end().await;

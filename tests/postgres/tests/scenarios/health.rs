@@ -279,8 +279,12 @@ async fn database_timeout(kind: Kind) {
     let mut p1 = peer(&lab, "p1", &settings, [node("v1", "g1")].into()).await;
     p1.round(&lab, Profile::Praefect, G1_UP, "the first round").await;
     let lock = lab.lock_votes().await;
-    p1.manager.send(Tick).await.unwrap();
-    wait::until("the write is aborted", LIMIT, || p1.shared.complaint.borrow().is_some()).await;
+    // Repeated, because a heartbeat that has waited behind the write clears the complaint at once.
+    wait::until_async("the write is aborted", LIMIT, async || {
+        p1.manager.send(Tick).await.unwrap();
+        p1.shared.complaint.borrow().is_some()
+    })
+    .await;
     let complaint = p1.shared.complaint.borrow().clone().unwrap();
     assert!(complaint.contains("locked"), "{complaint}");
     lock.release().await;
