@@ -124,7 +124,7 @@ WITH marked AS MATERIALIZED (
 )
 SELECT virtual_storage, \"primary\", replicas, up_to_date, count(*) AS repositories FROM (
     SELECT r.virtual_storage, r.\"primary\", count(s.storage) AS replicas,
-        string_agg(s.storage, chr(31)) FILTER (WHERE s.generation = r.generation
+        string_agg(s.storage, chr(31) ORDER BY s.storage) FILTER (WHERE s.generation = r.generation
             AND (s.repository_id, s.storage::text) NOT IN (SELECT repository_id, storage FROM marked)) AS up_to_date
     FROM repositories r LEFT JOIN storage_repositories s ON s.repository_id = r.repository_id
     GROUP BY r.repository_id) AS each_one

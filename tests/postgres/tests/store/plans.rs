@@ -62,6 +62,12 @@ struct Planned {
 
 /// Collects tables and indexes that are read completely.
 fn scanned(plan: &serde_json::Value, found: &mut BTreeSet<String>) {
+    // `max` reads one end of an index. PostgreSQL 18 shows no condition for that.
+    let input = &plan["Plans"][0];
+    let takes_one_row = plan["Node Type"] == "Limit" && plan["Plan Rows"] == 1;
+    if takes_one_row && input["Node Type"] == "Index Only Scan" && input["Filter"].is_null() {
+        return;
+    }
     // The mover reads the first entries of these.
     let is_queue = matches!(plan["Index Name"].as_str(), Some("moves_started" | "moves_waiting"));
     if plan["Node Type"].as_str().unwrap().ends_with(" Scan") && plan["Index Cond"].is_null() && !is_queue {
