@@ -19,5 +19,5 @@ pub(super) use switchover::{Occasion, RunningWrite};
 use crate::rules::backoff::Backoff;
 use std::time::Duration;
 
-/// Pauses of an operator's change while this supervisor is recused. After a stall that lasts one round of probes.
+/// Pauses of an operator's change while this supervisor is recused. A stall recuses it for one round of probes.
 const RECUSAL_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(250));

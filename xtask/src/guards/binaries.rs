@@ -125,7 +125,7 @@ impl Binaries {
             .current_dir(&package)
             .env("CARGO_MANIFEST_DIR", &package)
             .env(copy::VARIABLE, defect.unwrap_or_default());
-        // Some defects show only at full size. The binary `quorate` would refuse this variable as an unknown setting.
+        // Some defects of this package show only at full size.
         if tests.package == "quorate" {
             command.env("TEST_LENGTH", "long");
         }
