@@ -5,13 +5,11 @@
 
 use super::{
     COUNTED_MAX, Ending, Tenant, mean,
-    round::{Load, Round, Sent, Usual},
+    round::{FLOOR, Load, Round, Sent, Usual},
 };
 use crate::rules::time::Timestamp;
 use std::time::Duration;
 
-/// Latency never lowers the limit below this. Calls at such a concurrency show what is usual, so their own queue must be short.
-const FLOOR: u32 = 4;
 /// The least limit without congestion.
 const CALM: u32 = 128;
 /// Congestion ends after this time without a late round, and without one that has used up the limit. Slow calls lengthen it.
@@ -129,7 +127,7 @@ impl Limit {
         self.ceiling = Some(Ceiling { calls, until: now.after(CEILING_STEP), step: 1 });
     }
 
-    /// Returns whether a long call that has expired shows a collapse: it is no poll, and not only its repository is stuck.
+    /// Returns whether a call that has expired shows a collapse: it is no poll, and not only its repository is stuck.
     fn record_expiry(&mut self, tenant: Tenant, ending: Ending) -> bool {
         ending == Ending::AbandonedWrite && self.last_expired.replace(tenant).is_some_and(|last| last != tenant)
     }
@@ -139,7 +137,12 @@ impl Limit {
         let is_answered = ending == Ending::Answered;
         let may_have_queued = sent.at >= self.overtaken_before;
         let has_expired = may_have_queued && !is_answered && sent.has_used_its_time(now);
-        let is_lost = has_expired && (was_counted || self.record_expiry(sent.tenant, ending));
+        let is_collapse = has_expired && self.record_expiry(sent.tenant, ending);
+        if is_collapse {
+            // Writes that expire take equally long under any limit, so they cannot show that there is no queue.
+            self.peak = None;
+        }
+        let is_lost = is_collapse || (has_expired && was_counted);
         let is_in_backlog = may_have_queued && self.has_backlog(now);
         if !(was_counted || is_lost || is_in_backlog) {
             return;

@@ -4,6 +4,8 @@ use super::{COUNTED_MAX, INTERVAL, Tenant, mean};
 use crate::rules::time::Timestamp;
 use std::time::Duration;
 
+/// Latency never lowers the limit below this. Calls at such a concurrency show what is usual, so their own queue must be short.
+pub(super) const FLOOR: u32 = 4;
 /// A shorter delay shows no queue, however near the deadline is.
 const JITTER: Duration = Duration::from_millis(25);
 /// A round waits for so many calls.
@@ -72,9 +74,10 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Whether far fewer calls take nearly as long.
+    /// Whether far fewer calls take nearly as long. The floor may be close to the peak, where a queue shows less.
     pub(super) fn is_no_faster_than(self, peak: Load) -> bool {
-        self.concurrency <= peak.concurrency / 3 && self.latency >= mean(peak.latency, 4).saturating_mul(3)
+        let takes = |percent| self.latency >= mean(peak.latency, 100).saturating_mul(percent);
+        (self.concurrency <= peak.concurrency / 3 && takes(75)) || (self.concurrency <= FLOOR && takes(90))
     }
 }
 

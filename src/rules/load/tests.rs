@@ -23,6 +23,8 @@ struct Server {
     sheds: bool,
     /// Whether all calls take turns on its one worker, so that none ends early.
     shares: bool,
+    /// Whether its calls are writes that replicas execute.
+    writes: bool,
     timeout: u64,
     stalled_until: u64,
     now: u64,
@@ -90,7 +92,7 @@ impl Server {
                 let has_failed = self.now - *arrived >= self.timeout || self.queue.is_overdue(now, *ticket);
                 if has_failed {
                     tallies.entry(*tenant).or_default().failed += 1;
-                    self.queue.end(now, *ticket, Ending::AbandonedWrite);
+                    self.queue.end(now, *ticket, if self.writes { Ending::AbandonedWrite } else { Ending::Abandoned });
                 }
                 !has_failed
             });
@@ -141,7 +143,7 @@ fn a_server_that_serves_few_calls_within_a_deadline_keeps_its_goodput() {
 #[test]
 fn an_overload_in_which_all_calls_expire_ends_within_a_few_timeouts() {
     for (shares, takes, timeout) in [(false, 2, 60), (true, 300, 2_000), (true, 110, 10_000), (true, 300, 10_000)] {
-        let mut server = Server { workers: 1, takes, shares, timeout, ..Server::default() };
+        let mut server = Server { workers: 1, takes, shares, writes: true, timeout, ..Server::default() };
         server.run(10, [(HOT, 2)]);
         let rates = [0, 1, 2].map(|number| (Tenant::Repository(number), 1_700 / takes));
         server.run((4 * timeout).div_ceil(1_000), rates);
@@ -149,6 +151,14 @@ fn an_overload_in_which_all_calls_expire_ends_within_a_few_timeouts() {
         let in_time: u64 = server.run(seconds, rates).iter().map(|later| later.in_time).sum();
         assert!(in_time * takes > seconds * 800, "{takes} of {timeout} ms: {in_time}");
     }
+}
+
+#[test]
+fn writes_that_expire_behind_a_long_backlog_do_not_lift_the_limit() {
+    let mut server = Server { workers: 1, takes: 100, writes: true, timeout: DEADLINE, ..Server::default() };
+    server.run(10, [(HOT, 2)]);
+    let [first, second] = server.run(60, [(HOT, 25), (QUIET, 25)]);
+    assert!(first.in_time + second.in_time > 450, "of 600: {first:?} {second:?}");
 }
 
 #[test]
@@ -184,6 +194,18 @@ fn calls_that_become_slower_without_a_queue_are_soon_all_served_again() {
     server.run(5, [(HOT, 1_000)]);
     let [later] = server.run(10, [(HOT, 1_000)]);
     assert_eq!(later.failed, 0);
+}
+
+#[test]
+fn a_few_calls_that_become_much_slower_are_soon_all_served_again() {
+    for (rate, takes, timeout, seconds) in [(30, 600, DEADLINE, 6), (10, 1_500, 5_000, 9), (15, 1_500, 5_000, 12)] {
+        let mut server = Server { workers: usize::MAX, takes: 50, timeout, ..Server::default() };
+        server.run(5, [(HOT, rate)]);
+        server.takes = takes;
+        server.run(seconds, [(HOT, rate)]);
+        let [later] = server.run(10, [(HOT, rate)]);
+        assert_eq!(later.failed, 0, "{rate} calls of {takes} ms a second");
+    }
 }
 
 #[test]
