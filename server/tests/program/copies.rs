@@ -1,6 +1,6 @@
 //! Replicas that missed writes are copied by their nodes, without an operator.
 
-use quorate_test_rig::{Cluster, allowances, binary, until};
+use quorate_test_rig::{Cluster, binary, until};
 use std::{fs, thread};
 
 /// Waits until no replica waits for a catch-up, although the client writes all the time.
@@ -11,11 +11,15 @@ pub(crate) fn up_to_date(cluster: &Cluster) {
     });
 }
 
+pub(crate) fn switch_busy_repository(cluster: &Cluster, to: &str) {
+    cluster.well(&["switchover", "group/busy.git", "--to", to, "--wait", "--wait-timeout=1m", "--yes"]);
+}
+
 /// Each node in turn becomes primary. Its own data is then what counts, and must have every acknowledged write.
 fn each_replica_is_complete(cluster: &Cluster) {
     for node in ["g1", "g2", "g3"] {
         up_to_date(cluster);
-        allowances::switch_busy_repository(cluster, node);
+        switch_busy_repository(cluster, node);
         let (code, said, errors) = cluster.run(&["dev", "writes"]);
         assert!(code == 0 && said.contains(" 0 lost"), "{node}: {said}{errors}");
     }

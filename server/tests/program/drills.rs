@@ -1,11 +1,7 @@
 //! Maintenance of a whole cluster of processes, with a client that writes all the time.
 
 use quorate_test_postgres::server::Server;
-use quorate_test_rig::{
-    Cluster,
-    allowances::{self, IDLE_REPOSITORY},
-    until,
-};
+use quorate_test_rig::{Cluster, until};
 use std::{
     io::{Read, Write},
     os::unix::net::UnixStream,
@@ -72,7 +68,8 @@ fn a_drain_whose_supervisor_is_killed_is_finished_by_another_one() {
     assert!([0, 1].contains(&drained.0), "{drained:?}");
     drain(&cluster, "g2");
     cluster.start_supervisor(1);
-    let (code, _, errors) = cluster.ask(&["switchover", IDLE_REPOSITORY, "--to", "g2", "--yes"]);
+    let (code, _, errors) =
+        cluster.ask(&["switchover", "group/busy.git", "--to", "g2", "--wait", "--wait-timeout=1m", "--yes"]);
     assert!(code == 4 && errors.contains("undrain it first"), "{errors}");
     // No other node is left, so a script must not go on and stop this one.
     assert_eq!(cluster.run(&["dev", "kill", "g3"]).0, 0);
@@ -91,8 +88,8 @@ fn of_two_operators_at_the_same_time_one_is_refused() {
     let [from, epoch, _] = primary.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{primary}") };
     let others: Vec<&str> = ["g1", "g2", "g3"].into_iter().filter(|name| *name != from).collect();
     let switch = |to: &str, more: &[&str]| {
-        let arguments = [["switchover", "group/busy.git", "--expect", epoch, "--to", to].as_slice(), more].concat();
-        allowances::retry_lagging_switchover(|| cluster.ask(&arguments))
+        let arguments = ["switchover", "group/busy.git", "--expect", epoch, "--to", to];
+        cluster.ask(&[&arguments[..], &["--wait", "--wait-timeout=1m"], more].concat())
     };
     let (code, _, errors) = switch(others[0], &[]);
     assert!(code == 2 && errors.contains("--yes"), "nobody can answer the question: {errors}");
@@ -148,10 +145,11 @@ fn switchovers_during_a_restart_of_the_database_are_done_once_or_refused() {
 #[test]
 fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
     let cluster = Cluster::start();
-    let primary = cluster.well(&["primary", IDLE_REPOSITORY]);
+    let path = "group/project-0003.git";
+    let primary = cluster.well(&["primary", path]);
     let to = if primary.starts_with("g1") { "g2" } else { "g1" };
     let body = format!(
-        r#"{{"operation":{{"do":"switchover","repository":{{"path":"{IDLE_REPOSITORY}"}},"to":"{to}"}},"reason":"a dying client"}}"#
+        r#"{{"operation":{{"do":"switchover","repository":{{"path":"{path}"}},"to":"{to}"}},"reason":"a dying client"}}"#
     );
     let request = format!(
         "POST /api/v1/operations HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n\
@@ -164,8 +162,8 @@ fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
         connection
     };
     drop(send());
-    until("the repository has moved", || cluster.well(&["primary", IDLE_REPOSITORY]).starts_with(to));
-    let moved = cluster.well(&["primary", IDLE_REPOSITORY]);
+    until("the repository has moved", || cluster.well(&["primary", path]).starts_with(to));
+    let moved = cluster.well(&["primary", path]);
     let mut answer = String::new();
     until("the operation has ended", || {
         answer.clear();
@@ -173,7 +171,7 @@ fn a_client_that_dies_between_request_and_answer_can_repeat_its_request() {
         !answer.contains("\"running\"")
     });
     assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("\"done\""), "{answer}");
-    assert_eq!(cluster.well(&["primary", IDLE_REPOSITORY]), moved, "it acted once");
+    assert_eq!(cluster.well(&["primary", path]), moved, "it acted once");
     until("the history shows it once", || cluster.well(&["history"]).matches("a dying client").count() == 1);
     assert_eq!(cluster.interrupt(), Some(0));
 }

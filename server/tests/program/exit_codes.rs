@@ -1,10 +1,15 @@
 //! Exit codes that need a failure of their own. All are listed in `tests/released`.
 
+use quorate::{
+    Error,
+    rules::election::{Refusal, SwitchoverRefusal},
+};
 use quorate_server::{
     model::{Answer, Source, VERSION},
     operations::OperationReport,
 };
 use quorate_test_rig::run;
+use serde_json::json;
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
@@ -12,24 +17,54 @@ use std::{
     thread,
 };
 
+/// Responds to the next request.
+fn respond(supervisor: &TcpListener, status: u16, body: &str) {
+    let (mut connection, _) = supervisor.accept().unwrap();
+    let mut request = BufReader::new(connection.try_clone().unwrap());
+    let mut length = 0;
+    for line in request.by_ref().lines().map(|line| line.unwrap().to_lowercase()).take_while(|line| !line.is_empty()) {
+        length = line.strip_prefix("content-length: ").map_or(length, |length| length.parse().unwrap());
+    }
+    request.read_exact(&mut vec![0; length]).unwrap();
+    write!(connection, "HTTP/1.1 {status} \r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+        .unwrap();
+}
+
+/// The plan or the result of a change.
+fn report() -> String {
+    let data = OperationReport { changes: true, ..OperationReport::default() };
+    json!(Answer { v: VERSION, from: "s1".to_owned(), source: Source::Memory, age_ms: 0, data }).to_string()
+}
+
+#[test]
+fn a_switchover_waits_only_for_an_outdated_replica_and_only_if_asked_to() {
+    let refusal = |why| {
+        let error = Error::SwitchoverRefused { to: "g2".parse().unwrap(), why: SwitchoverRefusal::NotCandidate(why) };
+        (409, json!({ "error": error.to_string(), "retryable": false }).to_string())
+    };
+    let outdated = || refusal(Refusal::Outdated);
+    let accepted = || (200, report());
+    for (flags, responses, expected) in [
+        (&["--wait"][..], vec![outdated(), accepted(), outdated(), accepted(), accepted()], 0),
+        (&["--wait"], vec![outdated(), refusal(Refusal::Unhealthy)], 4),
+        (&["--wait", "--wait-timeout=0s"], vec![outdated()], 4),
+        (&[], vec![outdated()], 4),
+    ] {
+        let supervisor = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!("http://{}", supervisor.local_addr().unwrap());
+        thread::spawn(move || responses.iter().for_each(|(status, body)| respond(&supervisor, *status, body)));
+        let (code, _, errors) = run(&[&["--server", &address, "switchover", "a", "--to=g2", "--yes"], flags].concat());
+        assert_eq!(code, expected, "{flags:?}: {errors}");
+    }
+}
+
 #[test]
 fn a_change_whose_outcome_is_unknown_ends_with_5() {
     let supervisor = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", supervisor.local_addr().unwrap());
     // It answers with a plan, and never again.
     let planned = thread::spawn(move || {
-        let (mut connection, _) = supervisor.accept().unwrap();
-        let (mut request, mut length) = (BufReader::new(connection.try_clone().unwrap()), 0);
-        for line in
-            request.by_ref().lines().map(|line| line.unwrap().to_lowercase()).take_while(|line| !line.is_empty())
-        {
-            length = line.strip_prefix("content-length: ").map_or(length, |length| length.parse().unwrap());
-        }
-        request.read_exact(&mut vec![0; length]).unwrap();
-        let data = OperationReport { changes: true, ..OperationReport::default() };
-        let plan = Answer { v: VERSION, from: "s1".to_owned(), source: Source::Memory, age_ms: 0, data };
-        let plan = serde_json::to_string(&plan).unwrap();
-        write!(connection, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{plan}", plan.len()).unwrap();
+        respond(&supervisor, 200, &report());
         supervisor
     });
     let (code, _, errors) = run(&["--server", &address, "--timeout", "5", "resume", "--yes"]);

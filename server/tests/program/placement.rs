@@ -1,7 +1,8 @@
 //! Nodes join and leave a cluster of real processes, and replicas move.
 
+use crate::copies;
 use crate::sidecars::{self, Client, PATH, data, dev};
-use quorate_test_rig::{Cluster, Site, allowances, ports, until};
+use quorate_test_rig::{Cluster, Site, ports, until};
 use rustix::process::Signal;
 use std::{
     fs,
@@ -154,7 +155,7 @@ fn the_replicas_of_a_dead_library_node_are_rebuilt_and_can_move_back() {
     says(&cluster, "status", "4 of 4 healthy");
     change(&cluster, 0, &["repo", "move", "group/busy.git", "--from=g1", "--to=g3", "--wait-timeout=2m"]);
     for node in ["g3", "g4"] {
-        allowances::switch_busy_repository(&cluster, node);
+        copies::switch_busy_repository(&cluster, node);
         let writes = || {
             let (code, said, errors) = cluster.run(&["dev", "writes"]);
             assert!(code == 0 && said.contains(" 0 lost"), "{node}: {said}{errors}");

@@ -6,12 +6,10 @@
 //! | [`Program`] | a site with one supervisor whose node is down |
 //! | [`Cluster`] | a site with `quorate dev` |
 //! | [`run`], [`with`] | the CLI |
-//! | [`allowances`] | what tests tolerate of a repository under constant writes |
 //! | [`http`] | clients of the API and the probes |
 //! | [`needs`] | tools and privileges, without which a test fails |
 //! | [`ports`] | ports that no other test can take |
 
-pub mod allowances;
 mod cli;
 mod dev;
 pub mod http;

@@ -65,7 +65,7 @@ stop)
     done
     # The drain expires instead of being undone, and never replaces an operator's.
     quorate node "$POD_NAME" >/dev/null || fail "is not known to be healthy, and stops without a drain"
-    is_drained || quorate drain "$POD_NAME" --for "$2s" --reason "its pod stops" --yes
+    is_drained || quorate drain "$POD_NAME" --for "$2s" --wait --wait-timeout 20s --reason "its pod stops" --yes
     ;;
 *) fail "has no step $1" ;;
 esac
