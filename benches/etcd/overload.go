@@ -176,7 +176,7 @@ func (s stage) pauseReplica() {
 	})
 	disturbed := p99()
 	pausing.Wait()
-	s.note("p99, to the calm one", "%.1f (%.0f ms)", disturbed.Seconds()/calm.Seconds(), milliseconds(disturbed))
+	s.note("p99, to the calm one", "%.1f (%.0f to %.0f ms)", disturbed.Seconds()/calm.Seconds(), milliseconds(disturbed), milliseconds(calm))
 }
 
 func (s stage) shed() {
