@@ -9,6 +9,11 @@ import (
 	"strings"
 )
 
+// rareProbes keep probes out of the counts.
+const rareProbes = `health = { sidecar_timeout = "0s", interval = "5s", timeout = "4s", connect_timeout = "4s" }
+consensus.voter_ttl = "30s"
+consensus.vote_ttl = "30s"`
+
 func (o options) countedRows() []string {
 	if o.callgrind {
 		// With many callers a call takes seconds, and the count says nothing about a normal run.

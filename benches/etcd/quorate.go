@@ -103,7 +103,7 @@ func (q *quorate) startSupervisor(i int) {
 		Settings:    []string{"consensus.expected_supervisors = 3", "router.create = true", fmt.Sprintf("router.reads = [%q]", q.router.get)},
 	}
 	if q.counts {
-		supervisor.Settings = append(supervisor.Settings, rig.CountingProbes)
+		supervisor.Settings = append(supervisor.Settings, rareProbes)
 	}
 	for i, node := range nodes {
 		supervisor.Nodes = append(supervisor.Nodes, rig.Node{Name: node, Address: q.remote(sidecarPort + i)})

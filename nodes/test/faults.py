@@ -24,7 +24,6 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-from allowances import WELL_WITHIN
 from api.blobs_pb2 import ListRequest
 from calls import BLOBS, Failed, check, encoded, eventually
 from clients import Client, Seen
@@ -123,7 +122,8 @@ class Faults:
 
     def wait_until_well(self) -> None:
         began = time.monotonic()
-        eventually(self.supervisors[0].all_is_well, "all nodes are healthy and up to date", WELL_WITHIN, pause=0.2)
+        # Copies that the faults have failed are retried after a backoff of minutes.
+        eventually(self.supervisors[0].all_is_well, "all nodes are healthy and up to date", 180, pause=0.2)
         self.longest_recovery = max(self.longest_recovery, time.monotonic() - began)
 
     def check_replicas(self) -> None:

@@ -9,7 +9,6 @@ from functools import partial
 
 import grpc
 
-from allowances import OVERTAKING_ATTEMPTS
 from calls import Answer, check, eventually
 from cluster import Cluster, blobs, check_equal
 from peer import delay
@@ -134,20 +133,22 @@ def two_primaries_that_forward_to_each_other_do_not_wait(cluster: Cluster) -> No
 
 def a_former_primary_takes_writes_while_its_own_is_being_forwarded(cluster: Cluster) -> None:
     slow = cluster.peer("slow")
-    took: list[str] = []
-    for _ in range(OVERTAKING_ATTEMPTS):
-        repository = cluster.repository()
-        repository.put("a", b"1", replicas=[cluster.g2, slow], copies=3).by("g1", "g2", "slow")
-        seen, slow.before["Put"] = len(slow.received("Put")), delay(0.45)
-        old = cluster.run(partial(repository.put, "a", b"2", replicas=[slow], once=True))
-        eventually(lambda seen=seen: len(slow.received("Put")) > seen, "the former primary forwards a write")  # type: ignore[misc]
-        del slow.before["Put"]
+    repository = cluster.repository()
+    repository.put("a", b"1", replicas=[cluster.g2, slow], copies=3).by("g1", "g2", "slow")
+    overtaken = threading.Event()
+
+    def until_overtaken(_: object) -> None:
+        overtaken.wait(60)
+
+    slow.before["Put"] = until_overtaken
+    old = cluster.run(partial(repository.put, "a", b"2", replicas=[slow], copies=2, once=True))
+    try:
+        eventually(lambda: len(slow.received("Put")) > 1, "the former primary forwards a write")
         repository.elect(cluster.g2)
         new = repository.put("b", b"3", replicas=[cluster.g1]).by("g1", "g2")
-        if new.ended < old.result().ended - 0.05:
-            return
-        took.append(f"{new.took:.2f}")
-    check(False, f"a forwarded write waits for one that the replica itself forwards: {took} s")
+        check(not old.done(), f"a forwarded write waits for one that the replica itself forwards: {new}")
+    finally:
+        overtaken.set()
 
 
 def a_forwarded_write_is_answered_although_the_primary_is_dead(cluster: Cluster) -> None:

@@ -6,13 +6,14 @@ import time
 
 import grpc
 
-from allowances import SOON
 from api.fence_pb2 import HoldReply
 from calls import Answer, check
 from cluster import Cluster, check_equal
 from peer import delay
 
 HELD_MS = 800
+# Seconds in which a call ends that is not held.
+SOON = HELD_MS / 1000 / 2
 
 
 def _check_held(answer: Answer, since: float, for_ms: int) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import grpc
 
-from allowances import RECONCILED_WITHIN
 from calls import check, eventually
 from cluster import Cluster, blobs, check_equal
 from peer import refusal
@@ -15,9 +14,7 @@ def reconcile_makes_the_replicas_equal_and_keeps_the_version(cluster: Cluster) -
     repository.put("a", b"1", copies=3).by("g1", "g2", "g3")
     repository.put("b", b"2", replicas=[cluster.g2]).by("g1", "g2")
     before = repository.version(cluster.g1).ok().replies
-    eventually(
-        lambda: repository.reconcile(copies=3).applied == {"g1", "g2", "g3"}, "all replicas are named", RECONCILED_WITHIN
-    )
+    repository.reconcile(copies=3).by("g1", "g2", "g3")
     for server in cluster.servers:
         check_equal(server.name, blobs(repository.list_blobs(server).ok()), {"a": b"1", "b": b"2"})
         check(repository.version(server).ok().replies == before, f"{server.name} has another version than g1 had")
@@ -27,11 +24,9 @@ def reconcile_asks_all_replicas_although_none_is_needed(cluster: Cluster) -> Non
     repository, good, bad = cluster.repository(), cluster.peer("good"), cluster.peer("bad")
     repository.put("a", b"1", replicas=[good, bad], copies=3).by("g1", "good", "bad")
     bad.before["CatchUp"] = refusal(grpc.StatusCode.UNAVAILABLE, "NOT_CAUGHT_UP", "bad")
-    eventually(
-        lambda: repository.reconcile(replicas=[good, bad], copies=1).ok().applied == {"g1", "good"},
-        "good is named",
-        RECONCILED_WITHIN,
-    )
+    answer = repository.reconcile(replicas=[good, bad], copies=1).ok()
+    is_late = answer.applied == {"g1"} and answer.took >= 0.2
+    check(answer.applied == {"g1", "good"} or is_late, f"a replica that is not needed gets 200 ms: {answer}")
     for replica in (good, bad):
         eventually(lambda of=replica: len(of.received("CatchUp")) > 1, f"{replica.name} is asked again")  # type: ignore[misc]
         check(len(replica.received("Put")) == 1, f"a write was forwarded to {replica.name}")

@@ -20,8 +20,7 @@ from pathlib import Path
 import grpc
 import yaml
 
-from allowances import DRAIN_MAY_FAIL, TIMEOUT
-from kubelet import ADDRESSES, NETWORK, PORTS, Job, Pod, run, wait
+from kubelet import ADDRESSES, NETWORK, PORTS, TIMEOUT, Job, Pod, run, wait
 
 HELM = Path(__file__).resolve().parents[1]
 SOURCE = HELM.parents[1]
@@ -203,7 +202,7 @@ def rolling_update(cluster):
     for i in (2, 1, 0):
         node, supervisor = cluster.nodes[i], cluster.supervisors[i]
         hook = supervisor.pre_stop()
-        assert node.pre_stop().wait(TIMEOUT) == 0 or DRAIN_MAY_FAIL
+        assert node.pre_stop().wait(TIMEOUT) == 0
         wait(f"{node.name} has handed over", lambda node=node: not cluster.primaries(node))
         node.terminate()
         cluster.write("a")
@@ -239,7 +238,7 @@ def readiness_sees_a_drain_at_once(cluster):
     Path(pod.local("/run/quorate/started")).write_text(f"{int(time.time()) + TIMEOUT}\n")
     for supervisor in cluster.supervisors:
         cluster.quorate(f"node {pod.name}", supervisor)
-    cluster.quorate(f"drain {pod.name} --yes", cluster.supervisors[-1], check=not DRAIN_MAY_FAIL)
+    cluster.quorate(f"drain {pod.name} --wait --yes", cluster.supervisors[-1])
     assert not pod.probe("readiness"), f"{pod.name} is ready although it is drained"
     cluster.quorate(f"undrain {pod.name} --yes")
     pod.until_ready()
@@ -290,7 +289,7 @@ def backups(cluster):
 def database_outage(cluster):
     cluster.database.send_signal(signal.SIGQUIT)
     for pod in cluster.supervisors:
-        wait("/readyz reports the outage", lambda pod=pod: not pod.get("/readyz", "probes"))
+        wait("/readyz reports the outage", lambda pod=pod: not pod.get("/readyz", "probes", TIMEOUT))
         assert pod.probe("readiness") and pod.probe("liveness"), f"{pod.name} is taken away"
     wait("nodes cannot be evicted", lambda: not cluster.nodes[0].probe("readiness"))
     assert all(pod.probe("liveness") for pod in cluster.nodes), "a node would be restarted"
@@ -315,7 +314,7 @@ def files(cluster: Cluster) -> None:
         metadata = [("quorate-path", "main")]
         channel.unary_unary("/quorate.blobs.v1.Blobs/Put")(key + data, TIMEOUT, metadata)
         [primary] = [pod for pod in cluster.nodes if pod.name == cluster.quorate("primary main").split()[0]]
-        assert primary.pre_stop().wait(TIMEOUT) == 0 or DRAIN_MAY_FAIL
+        assert primary.pre_stop().wait(TIMEOUT) == 0
         primary.terminate()
         assert channel.unary_unary("/quorate.blobs.v1.Blobs/Get")(key, TIMEOUT, metadata) == key + data
     say("with nodes.files, a write outlives its primary's pod")

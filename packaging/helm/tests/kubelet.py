@@ -7,8 +7,8 @@ import shutil
 import subprocess
 import time
 
-from allowances import PROBE_TIMEOUT, TIMEOUT
-
+# Seconds after which a call, hook or wait counts as hung.
+TIMEOUT = 120
 # Each run has addresses of its own.
 NETWORK = f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}"
 HOSTS = [f"notes-{kind}-{i}" for kind in ("supervisor", "node") for i in range(4)]
@@ -97,9 +97,9 @@ class Pod:
         self.started = time.monotonic()
         self.process = self.cluster.spawn(self.name, self.command(self.container), env=self.env)
 
-    def get(self, path, port):
+    def get(self, path, port, timeout):
         [number] = [p["containerPort"] for p in self.container["ports"] if p["name"] == port]
-        connection = http.client.HTTPConnection(self.address, PORTS[number], timeout=PROBE_TIMEOUT)
+        connection = http.client.HTTPConnection(self.address, PORTS[number], timeout=timeout)
         try:
             connection.request("GET", path)
             return connection.getresponse().status == 200
@@ -117,7 +117,7 @@ class Pod:
             result = run(*map(self.local, probe["exec"]["command"]), env=self.env, check=False)
             (self.cluster.root / f"{self.name}-{kind}.log").write_text(result.stdout)
             return result.returncode == 0
-        return not probe or self.get(**probe["httpGet"])
+        return not probe or self.get(**probe["httpGet"], timeout=probe.get("timeoutSeconds", 1))
 
     def until_ready(self):
         wait(f"{self.name} is ready", lambda: all(map(self.probe, ["startup", "liveness", "readiness"])))

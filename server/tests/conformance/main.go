@@ -11,7 +11,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -110,7 +109,8 @@ func (c cluster) await(timeout time.Duration, what string, condition func() bool
 func (c cluster) startService() (nodes []rig.Node) {
 	command := []string{tool("node")}
 	if c.hasSidecars {
-		command = slices.Concat(command, []string{"-plain"}, rig.ConformanceServiceFlags)
+		// Sidecars give each write a deadline, and the suite expects only those of its clients.
+		command = append(command, "-plain", "-hide-sidecar-deadline")
 	}
 	must(c.Start("service", rig.Command(command...)))
 	var ports []byte
@@ -131,8 +131,11 @@ func (c cluster) startSidecar(service rig.Node, port int) (address string) {
 	for _, method := range []string{"Unary", "ClientStream", "ServerStream", "BidiStream"} {
 		flags = append(flags, "--volatile", "/connectrpc.conformance.v1.ConformanceService/"+method)
 	}
+	// The suite asks for a hundred ambiguous statuses. Each costs a wait for the handler, and without a digest a failover.
+	// A constant digest would not count.
+	flags = append(flags, "--digest", "printenv QUORATE_PATH", "--handler-timeout", "10ms")
 	address = c.host.Address(port)
-	sidecar := rig.Sidecar{Name: service.Name, Listen: address, Data: c.Path(service.Name), Flags: append(flags, rig.ConformanceSidecarFlags...)}
+	sidecar := rig.Sidecar{Name: service.Name, Listen: address, Data: c.Path(service.Name), Flags: flags}
 	must(c.Start(service.Name, rig.Command(sidecar.Words(*program)...)))
 	c.await(time.Minute, service.Name+" listens", func() bool {
 		connection, err := net.Dial("tcp", address)
@@ -153,7 +156,8 @@ func (c cluster) startRouter(nodes []rig.Node) (address string) {
 		"router." + c.methodsAre + ` = ["/connectrpc.conformance.*"]`,
 	}
 	if c.isReplicated() {
-		settings = append(settings, rig.ConformanceKeepsPrimary)
+		// The errors that the suite asks for look like those of a failing primary.
+		settings = append(settings, "router.replace_failing_primary = false")
 	}
 	address = c.host.Address(routerPort)
 	must(c.Configure(rig.Supervisor{Name: supervisor, DatabaseURL: "sqlite:" + c.Path("quorate.db"), Router: address, Nodes: nodes, Settings: settings}))

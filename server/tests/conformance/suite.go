@@ -13,6 +13,14 @@ import (
 	"quorate.test/server/tests/rig"
 )
 
+// All cases write to one repository, whose writes run one at a time.
+const (
+	// timedCases run alone, because they check the time that is left when a call reaches its node.
+	timedCases = "Deadline Propagation/**"
+	// slowCases run last, because their writes go on after their clients have given up.
+	slowCases = "Timeouts/**"
+)
+
 // somePassed matches the summary of a run that has not skipped everything.
 var somePassed = regexp.MustCompile(`(?m)^[1-9]\d* passed`)
 
@@ -35,28 +43,19 @@ func suite(report io.Writer, address string, flags ...string) bool {
 func (c cluster) check(address string, skipped []string, flags ...string) bool {
 	// A file of patterns replaces those on the command line.
 	file := c.Path("skipped.txt")
-	apart := []string{rig.ConformanceTimedCases, rig.ConformanceSlowCases}
+	apart := []string{timedCases, slowCases}
 	must(os.WriteFile(file, []byte(strings.Join(slices.Concat(skipped, apart), "\n")), 0o600))
 	fmt.Println("==", c.name)
 	passes := suite(os.Stdout, address, append(flags, "--parallel", "8", "--skip", "@"+file)...)
 
-	if !slices.Contains(skipped, rig.ConformanceTimedCases) {
-		passes = c.checkTimed(address) && passes
+	if !slices.Contains(skipped, timedCases) {
+		fmt.Printf("== %s: %s\n", c.name, timedCases)
+		passes = suite(os.Stdout, address, "--parallel", "1", "--run", timedCases) && passes
 	}
-	fmt.Printf("== %s: %s\n", c.name, rig.ConformanceSlowCases)
-	passes = suite(os.Stdout, address, "--parallel", "8", "--run", rig.ConformanceSlowCases) && passes
+	fmt.Printf("== %s: %s\n", c.name, slowCases)
+	passes = suite(os.Stdout, address, "--parallel", "8", "--run", slowCases) && passes
 	if !passes {
 		rig.ShowLogs(os.Stdout, c.Logs())
 	}
 	return passes
-}
-
-func (c cluster) checkTimed(address string) bool {
-	for attempt := range rig.ConformanceTimedAttempts {
-		fmt.Printf("== %s: %s, attempt %d\n", c.name, rig.ConformanceTimedCases, attempt+1)
-		if suite(os.Stdout, address, "--parallel", "1", "--run", rig.ConformanceTimedCases) {
-			return true
-		}
-	}
-	return false
 }

@@ -14,8 +14,6 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
-
-	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -114,7 +112,8 @@ func (n *nemesis) cutPowerOfAll(w cast) (any, func()) {
 		majority := except(nodes, w.node)
 		each(majority, n.start)
 		for _, path := range repositories {
-			if outdated := except(majority, records[path].UpToDate...); len(outdated) == 0 || !rig.ExcuseOutdatedMajority {
+			// Only a majority that was in sync is guaranteed to serve.
+			if outdated := except(majority, records[path].UpToDate...); len(outdated) == 0 {
 				n.awaitWrites(path)
 			}
 		}

@@ -88,11 +88,7 @@ func (c *cluster) disturb(host string, s situation, client rawClient, trials []*
 	held := func() int {
 		return len(slices.DeleteFunc(slices.Clone(trials), func(t *trial) bool { return !gate(t).isSet("held") }))
 	}
-	mustAwait("a write reaches its handler", func() bool { return held() >= min(s.held, rig.HeldWritesMin) })
-	// Not for long: the first handler must end within the time that sidecars allow after a broken connection.
-	if !rig.Await(3*time.Second, func() bool { return held() >= s.held }) {
-		say(now(), "only %d writes have reached their handlers", held())
-	}
+	mustAwait("the writes reach their handlers", func() bool { return held() >= s.held })
 	if s.stops {
 		must(syscall.Kill(service, syscall.SIGTERM))
 	}
@@ -295,7 +291,7 @@ func (l *libraryTest) judge(t *trial, settled time.Duration) {
 		return final.isOK()
 	})
 	var disks []string
-	if !rig.Await(settled+rig.ReportLag-now(), func() bool {
+	if !rig.Await(settled+droppedWithin-now(), func() bool {
 		disks = nil
 		for _, node := range nodes {
 			disks = append(disks, l.lines(node, t.path))

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"syscall"
 	"time"
-
-	"quorate.test/server/tests/rig"
 )
 
 // reload gives the running supervisors the address of one of these hosts for each node.
@@ -55,7 +53,7 @@ func (n *nemesis) cloneNode(w cast) (any, func()) {
 	n.reload(withClone(w.node))
 	return w.node, func() {
 		// The clone may be refused. If it counts as up to date, its own disk must have the writes.
-		n.recovers(rig.ReportLag + 5*time.Second)
+		n.recovers(droppedWithin + 5*time.Second)
 		n.end(clone, syscall.SIGKILL)
 		n.cloned = ""
 		n.reload(nodes)

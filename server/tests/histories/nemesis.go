@@ -197,7 +197,7 @@ func (n reexecuted) recovers(limit time.Duration) bool {
 		}
 		if problem == nil {
 			lastCredible = now()
-		} else if now()-lastCredible > rig.ReportLag {
+		} else if now()-lastCredible > droppedWithin {
 			must(fmt.Errorf("all replicas count as up to date, but %w", problem))
 		}
 		return isWhole && problem == nil

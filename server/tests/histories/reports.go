@@ -10,8 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"quorate.test/server/tests/rig"
 )
 
 const (
@@ -19,6 +17,10 @@ const (
 	reportedWithin = 5 * time.Second
 	// clearedWithin is how long `status` may report a stall while all calls are served.
 	clearedWithin = 8 * time.Second
+	// droppedWithin is how long a replica may count as up to date after a fault has changed its disk.
+	droppedWithin = 10 * time.Second
+	// A status that gives a higher age says nothing about the present calls.
+	reportAgeMax = 2 * time.Second
 	// A call or a request for the status that takes longer shows a fault or an overloaded machine.
 	prompt = time.Second
 )
@@ -40,7 +42,7 @@ type report struct {
 func (r report) readAt() time.Duration { return r.asked - time.Duration(r.AgeMs)*time.Millisecond }
 
 // isCurrent is whether the supervisor runs, gets the CPU, and reaches the database.
-func (r report) isCurrent() bool { return r.Source == "memory" && r.done-r.readAt() < rig.ReportAgeMax }
+func (r report) isCurrent() bool { return r.Source == "memory" && r.done-r.readAt() < reportAgeMax }
 
 func (r report) saysWritable() bool {
 	return r.Data.Headline == fmt.Sprintf("%d repositories can be written.", len(repositories))

@@ -1,5 +1,5 @@
 // Package rig runs clusters of real processes for tests and benchmarks: PostgreSQL, sidecars, supervisors and services.
-// All settings are quorate's defaults, unless the caller adds its own or those of allowances.go. It needs Linux.
+// All settings are quorate's defaults, unless the caller adds its own. It needs Linux.
 package rig
 
 import (
@@ -15,6 +15,9 @@ import (
 	"syscall"
 	"time"
 )
+
+// Patience is the time after which a wait counts as hung.
+const Patience = 2 * time.Minute
 
 // A Site has the files and the named processes of one cluster.
 type Site struct {

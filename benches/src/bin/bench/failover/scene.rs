@@ -1,4 +1,4 @@
-//! The cluster that is measured, its faults, and requests to its supervisors. It has no allowances for load.
+//! The cluster that is measured, its faults, and requests to its supervisors.
 
 use super::{
     Fault, Options,
