@@ -312,19 +312,22 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             let reason = complaint.unwrap_or_else(|| "there was no first consensus".to_owned());
             return Err(Error::NotReady { waited: config.start_timeout, reason });
         }
-        let silence = config.health.timeout.saturating_mul(config.health.thresholds.fall) + Duration::from_millis(500);
+        let silence = health::detection_time(config);
         let nodes: Vec<NodeId> = config.nodes().map(|(node, _)| node).collect();
-        let decided = |known: &Option<Arc<Consensus>>| {
-            known.as_ref().is_some_and(|known| nodes.iter().all(|node| known.verdict(node) != Verdict::Undecided))
-        };
         let probed_by = deadline.min(Instant::now() + silence);
-        let _ = timeout_at(probed_by, consensus.wait_for(decided)).await;
+        let _ = timeout_at(probed_by, self.until_decided(&nodes)).await;
         // A verdict may rest on the votes of others, but only this supervisor's own probes bring the nodes' epochs.
         let _ = timeout_at(probed_by, shared.unprobed.subscribe().wait_for(|nodes| nodes.is_empty())).await;
         shared.unprobed.send_modify(|nodes| nodes.clear());
         let _ = timeout_at(deadline.min(Instant::now() + silence), self.epochs_compared()).await;
         shared.is_starting.send_replace(false);
         Ok(())
+    }
+
+    /// Waits until each of these nodes has a verdict.
+    async fn until_decided(&self, nodes: &[NodeId]) {
+        let is_decided = |known: &Consensus| nodes.iter().all(|node| known.verdict(node) != Verdict::Undecided);
+        _ = self.consensus().wait_for(|known| known.as_deref().is_some_and(is_decided)).await;
     }
 
     /// The healthy nodes from this supervisor's own view, which routing uses. Every configured virtual storage is a

@@ -87,7 +87,6 @@ impl Cluster {
         }
         for name in added {
             cluster.one.add_node(&node(name), &format!("tcp://{name}:1"), None).await.unwrap();
-            verdict(&cluster.one, name, Verdict::Healthy).await;
         }
         cluster
     }
@@ -168,6 +167,15 @@ async fn all_supervisors_use_an_added_node_within_a_second_and_after_a_restart()
     assert!(refusal(two.add_node(&node("g5"), "tcp://g4:1", None).await).contains("g4 has the address"));
     assert!(refusal(two.add_node(&node("g1"), "tcp://g9:1", None).await).contains("in the configuration file"));
     cluster.stays_on_the_first_nodes().await;
+}
+
+#[actix::test]
+async fn a_replica_can_move_to_a_node_as_soon_as_that_is_added() {
+    let cluster = Cluster::new(1, &[]).await;
+    let _other_voter = cluster.world.supervisor("s2").await;
+    cluster.one.add_node(&node("g4"), "tcp://g4:1", None).await.unwrap();
+    cluster.start_move("g3", "g4").await;
+    cluster.comes_to("r0", "g1 g2 g4").await;
 }
 
 #[actix::test]

@@ -34,6 +34,11 @@ use tokio::{
     time::timeout,
 };
 
+/// The time until a new node that does not answer has its verdict.
+pub(super) fn detection_time(config: &Config) -> Duration {
+    config.health.timeout.saturating_mul(config.health.thresholds.fall) + Duration::from_millis(500)
+}
+
 /// Health probes by node. Enough to monitor nodes, vote on them and elect primaries without a [`Supervisor`].
 ///
 /// ```no_run

@@ -15,10 +15,11 @@ use crate::{
         Store, StoreError,
         placement::{NodeState, PlacementRecords, StoredNode},
     },
-    supervisor::health::nodes,
+    supervisor::health::{detection_time, nodes},
     telemetry,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, slice};
+use tokio::time::timeout;
 
 /// A configuration with the nodes that are stored in a database, as a supervisor would use it.
 pub async fn with_stored_nodes(store: &dyn Store, config: &Config) -> Result<Config, StoreError> {
@@ -80,7 +81,9 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
 
     /// Adds a node to a configured virtual storage, or gives an added one another address. All supervisors use it within a second, with
     /// the token of the virtual storage's first node. Nothing moves there before a rebalancing, but repositories without a replication
-    /// factor get a replica on it. Errors: [`PlacementError::Refused`] if the name or the address is taken, [`Error::Config`] for an invalid
+    /// factor get a replica on it. Waits for its first verdict, for as long as it takes to detect a silent node.
+    ///
+    /// Errors: [`PlacementError::Refused`] if the name or the address is taken, [`Error::Config`] for an invalid
     /// address, [`Error::VirtualStorageNotFound`], and those of [`Supervisor::placement_settings_update`].
     pub async fn add_node(&self, node: &NodeId, address: &str, zone: Option<Zone>) -> Result<(), PlacementError> {
         let is_changed = self.check_add_node(node, address).await?;
@@ -98,6 +101,8 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
             let is_leaving = self.inner.placement.leaving().contains(node) && self.node(node).is_some();
             let state = if is_leaving { NodeState::Leaving } else { NodeState::Active };
             self.store_node(node, &StoredNode { address: Some(address.to_owned()), state }).await?;
+            // Plans take a node without a verdict for down.
+            _ = timeout(detection_time(&self.config()), self.until_decided(slice::from_ref(node))).await;
         }
         Ok(())
     }
