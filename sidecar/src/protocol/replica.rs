@@ -25,7 +25,7 @@ use std::{mem, time::Duration};
 const CALLS_MAX: usize = 16_384;
 /// The time after its last call at which a primary stops trying to reach its replicas and the database.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
-/// How long a primary lacks replicas before it tells a supervisor, and the pause before it does so again.
+/// How long the primary of a calm cluster lacks replicas before it tells a supervisor, and the pause before it does so again.
 const ISOLATED_FOR: Duration = Duration::from_secs(1);
 /// Makes the next route replace the present one. A restored database counts its versions from an earlier one, in the same era.
 const BEFORE_ALL: (Era, FactsVersion) = (Era(i64::MIN), FactsVersion(i64::MIN));
@@ -447,7 +447,8 @@ impl<B: Clone> Replica<B> {
             Role::Primary(primary) if primary.is_isolated(step.now) && primary.has_calls() => &primary.route,
             _ => return self.complain_at = None,
         };
-        if step.repeats(self.complain_at.get_or_insert(step.now.after(ISOLATED_FOR)), || ISOLATED_FOR) {
+        let silence = ISOLATED_FOR.max(2 * self.patience.grace);
+        if step.repeats(self.complain_at.get_or_insert(step.now.after(silence)), || silence) {
             step.emit(Effect::Ask(Request { claim: route.claim.clone(), id: 0, kind: RequestKind::Isolated }));
         }
     }

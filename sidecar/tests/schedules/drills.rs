@@ -147,6 +147,21 @@ fn a_slow_replica_costs_few_timeouts(world: &mut World) {
     world.nodes[slow].slower_by = ms(0);
 }
 
+#[test]
+fn the_primary_of_a_busy_cluster_waits_longer_for_silent_replicas() {
+    for (grace, silence, is_isolated) in [(200, 4_000, true), (2_000, 4_000, false), (2_000, 8_000, true)] {
+        let mut world = cluster();
+        let [primary, replicas @ ..] = world.roles();
+        world.patience.grace = ms(grace);
+        for replica in replicas {
+            world.network.cut_until[replica][primary] = world.now.after(ms(silence));
+        }
+        world.begin(WRITE, ms(20_000));
+        world.run_for(ms(silence));
+        assert_eq!(world.records.counted("isolated primaries") > 0, is_isolated, "grace {grace}, silence {silence}");
+    }
+}
+
 fn a_restart_replays_only_the_missed_writes(world: &mut World) {
     let ([_, replica, _], imports) = (world.roles(), world.imports());
     world.kill(replica, true, ms(10_000));
