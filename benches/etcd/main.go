@@ -26,7 +26,8 @@ type options struct {
 	trials, port, active              int
 	megabytes                         int64
 	rows                              *regexp.Regexp
-	keep, counts, callgrind, isLoad   bool
+	keep, counts, callgrind           bool
+	isLoad, isPaired                  bool
 }
 
 // must exits on an error, so it is only for times when no system runs.
@@ -69,8 +70,8 @@ func main() {
 	log.SetFlags(log.Ltime)
 	var o options
 	flag.DurationVar(&o.duration, "duration", 5*time.Second, "of each workload on each system")
-	flag.IntVar(&o.trials, "trials", 5, "of each kind of failover")
-	flag.IntVar(&o.port, "port", rig.FirstPort, "the first of 14 ports, on a loopback address of this run")
+	flag.IntVar(&o.trials, "trials", 5, "of each kind of failover, and of each workload with -paired")
+	flag.IntVar(&o.port, "port", rig.FirstPort, "the first of 14 ports (42 with -paired), on a loopback address of this run")
 	flag.StringVar(&o.former, "former", "", "another `binary` of quorate, whose sidecars get the column \"former\"")
 	names := flag.String("systems", "", "a `list` out of "+strings.Join(systemNames(), ",")+" (default: all that can run)")
 	rows := flag.String("rows", "", "measures only the rows whose names match this `regexp`")
@@ -81,6 +82,7 @@ func main() {
 	isRebuild := flag.Bool("rebuild", false, "measures catch-ups and a rebuild of replicated files instead")
 	flag.Int64Var(&o.megabytes, "size", 10_000, "of the repository with -rebuild, in MB")
 	flag.BoolVar(&o.isLoad, "load", false, "measures overload and recovery instead")
+	flag.BoolVar(&o.isPaired, "paired", false, "runs the systems at once, loads them in turns, and prints only ratios")
 	flag.IntVar(&o.active, "repositories", 10_000, "that are active when -load kills a node; at least 64")
 	flag.Usage = func() {
 		fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] QUORATE_BINARY, with key_value beside it")
@@ -100,6 +102,8 @@ func main() {
 	switch {
 	case o.isLoad && (o.counts || *isRebuild):
 		log.Fatal("-load excludes -counts, -callgrind and -rebuild")
+	case o.isPaired && (o.counts || *isRebuild || o.isLoad || o.rtt > 0):
+		log.Fatal("-paired excludes -counts, -callgrind, -rebuild, -load and -rtt")
 	case o.isLoad:
 		allowed = scenarioNames()
 	case o.counts:
@@ -138,6 +142,13 @@ func main() {
 	if o.isLoad {
 		fmt.Printf("%s; %d cores; -duration %v\n", quorateVersion, runtime.NumCPU(), o.duration)
 		o.measureOverload(ctx, must(o.selectSystems(*names)))
+		return
+	}
+	if o.isPaired {
+		fmt.Printf("%s; %d cores; -duration %v -trials %d\n", quorateVersion, runtime.NumCPU(), o.duration, o.trials)
+		if err := o.measurePaired(ctx, must(o.selectSystems(*names))); err != nil {
+			log.Fatal(err)
+		}
 		return
 	}
 	all := report{}

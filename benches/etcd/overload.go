@@ -68,7 +68,9 @@ func startStage(l *lab, system string) stage {
 	case "former":
 		l.binary = l.former
 	case "sidecars":
-		l.sidecarFlags = []string{"--refusal", "no worker is free"}
+		if slices.Contains(l.serviceFlags, "--sheds") {
+			l.sidecarFlags = []string{"--refusal", "no worker is free"}
+		}
 	case "files":
 		m = withFiles
 	}

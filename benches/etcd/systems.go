@@ -44,6 +44,8 @@ func (o options) missing(s system) error {
 	switch {
 	case o.counts && !slices.Contains([]string{"etcd", "former", "sidecars"}, s.name), o.callgrind && s.name == "etcd":
 		return errors.New("it is not counted")
+	case o.isPaired && !slices.Contains(pairable, s.name):
+		return errors.New("it is not paired")
 	case s.name == "former" && o.former == "":
 		return errors.New("it needs -former")
 	case s.name == "files" && noFuse != nil:
