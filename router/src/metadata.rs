@@ -19,7 +19,7 @@ use quorate::{
         set_grpc_timeout,
     },
 };
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::{Code, Status, metadata::MetadataMap};
@@ -166,9 +166,9 @@ pub(super) fn check_request_id(headers: &HeaderMap) -> Result<(), Status> {
 
 pub(super) fn encoded(text: &str) -> HeaderValue {
     const UNSAFE: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
-    let encoded = utf8_percent_encode(text, UNSAFE).to_string();
+    let encoded = Cow::from(utf8_percent_encode(text, UNSAFE));
     // Cannot fail: only printable ASCII is left.
-    HeaderValue::try_from(encoded).unwrap_or_else(|_| HeaderValue::from_static(""))
+    HeaderValue::from_str(&encoded).unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::rules::{
 };
 use http::HeaderMap;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use std::borrow::Cow;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
 /// Key of the cluster that the epoch belongs to.
@@ -102,7 +103,7 @@ impl Claim {
     /// Writes the claim into a call's metadata. Replaces an existing one.
     pub fn attach(&self, metadata: &mut MetadataMap) {
         metadata.insert(CLUSTER_KEY, encoded(self.cluster.as_str()));
-        metadata.insert(REPOSITORY_KEY, encoded(&self.repository.to_string()));
+        metadata.insert(REPOSITORY_KEY, self.repository.0.into());
         metadata.insert(EPOCH_KEY, encoded(&self.epoch.to_string()));
         metadata.insert(PRIMARY_KEY, encoded(self.primary.as_str()));
     }
@@ -142,7 +143,7 @@ fn unreadable<E: std::fmt::Display>(key: &'static str) -> impl Fn(E) -> InvalidM
     move |error| InvalidMetadata::Unreadable { key, problem: error.to_string() }
 }
 
-fn value(headers: &HeaderMap, key: &'static str) -> Result<String, InvalidMetadata> {
+fn value<'a>(headers: &'a HeaderMap, key: &'static str) -> Result<Cow<'a, str>, InvalidMetadata> {
     let mut values = headers.get_all(key).iter();
     let value = values.next().ok_or(InvalidMetadata::Missing { key })?;
     if values.next().is_some() {
@@ -153,12 +154,15 @@ fn value(headers: &HeaderMap, key: &'static str) -> Result<String, InvalidMetada
 
 fn encoded(text: &str) -> MetadataValue<Ascii> {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
-    let encoded = utf8_percent_encode(text, ESCAPED).to_string();
+    let encoded = Cow::from(utf8_percent_encode(text, ESCAPED));
     // Cannot fail: only printable ASCII is left. Readers refuse an empty value.
-    MetadataValue::try_from(encoded).unwrap_or_else(|_| MetadataValue::from_static(""))
+    MetadataValue::try_from(&*encoded).unwrap_or_else(|_| MetadataValue::from_static(""))
 }
 
-fn decoded(bytes: &[u8]) -> Option<String> {
+fn decoded(bytes: &[u8]) -> Option<Cow<'_, str>> {
+    if !bytes.contains(&b'%') {
+        return str::from_utf8(bytes).ok().map(Cow::Borrowed);
+    }
     let mut out = Vec::with_capacity(bytes.len());
     let mut rest = bytes.iter();
     while let Some(byte) = rest.next() {
@@ -169,5 +173,5 @@ fn decoded(bytes: &[u8]) -> Option<String> {
         let (high, low) = (char::from(*rest.next()?).to_digit(16)?, char::from(*rest.next()?).to_digit(16)?);
         out.push(u8::try_from(high * 16 + low).ok()?);
     }
-    String::from_utf8(out).ok()
+    String::from_utf8(out).ok().map(Cow::Owned)
 }

@@ -135,8 +135,8 @@ pub(crate) async fn audit(
     logged: Option<Position>,
     was_stored: bool,
 ) -> Option<Position> {
-    let (positions, key) = (&service.positions, xxh3_64(path.as_bytes()));
-    if positions.audits().lacks_positions || logged.is_none() || !positions.audits().paths.insert(key) {
+    let positions = &service.positions;
+    if logged.is_none() || !positions.begin_audit(path) {
         return None;
     }
     match timeout(AUDIT_WITHIN, stored(service, path)).await.map_err(io::Error::from).flatten() {
@@ -174,6 +174,12 @@ impl Positions {
     /// Whether the service was seen to store positions.
     pub(crate) fn are_stored(&self) -> bool {
         self.are_stored.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the repository's audit was due.
+    fn begin_audit(&self, path: &str) -> bool {
+        let mut audits = self.audits();
+        !audits.lacks_positions && audits.paths.insert(xxh3_64(path.as_bytes()))
     }
 
     fn audits(&self) -> MutexGuard<'_, Audits> {
