@@ -31,7 +31,7 @@ pub(super) const NO_NODE: &str = "NO_NODE";
 /// The replica that served a stream has missed a write, or is no longer the primary.
 pub(super) const REPLICA_OUTDATED: &str = "REPLICA_OUTDATED";
 
-const MAY_BE_APPLIED: &str = "the write may have been applied, but does not count: ";
+const MAY_BE_APPLIED: &str = "the write may have been applied, but is not acknowledged: ";
 
 pub(super) fn status(code: Code, reason: &str, message: impl Into<String>) -> Status {
     let details = ErrorDetails::with_error_info(reason, ERROR_DOMAIN, HashMap::new());
