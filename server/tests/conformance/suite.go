@@ -48,11 +48,13 @@ func (c cluster) check(address string, skipped []string, flags ...string) bool {
 	fmt.Println("==", c.name)
 	passes := suite(os.Stdout, address, append(flags, "--parallel", "8", "--skip", "@"+file)...)
 
-	for _, cases := range apart {
-		if !slices.Contains(skipped, cases) {
-			fmt.Printf("== %s: %s\n", c.name, cases)
-			passes = suite(os.Stdout, address, "--parallel", "1", "--run", cases) && passes
-		}
+	if !slices.Contains(skipped, timedCases) {
+		fmt.Printf("== %s: %s\n", c.name, timedCases)
+		passes = suite(os.Stdout, address, "--parallel", "1", "--run", timedCases) && passes
+	}
+	if !slices.Contains(skipped, slowCases) {
+		fmt.Printf("== %s: %s\n", c.name, slowCases)
+		passes = suite(os.Stdout, address, "--parallel", "8", "--run", slowCases) && passes
 	}
 	if !passes {
 		rig.ShowLogs(os.Stdout, c.Logs())
