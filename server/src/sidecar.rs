@@ -90,16 +90,24 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     builder.enable_all().build()
 }
 
+/// One thread, on which probes do not queue behind calls.
+fn runtime_for_probes() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("quorate-probes").enable_time().build()
+}
+
 /// Runs until a signal, or until the service ends.
-pub(crate) fn run(plan: Plan) -> Result<Exit, Trouble> {
+pub(crate) fn run(mut plan: Plan) -> Result<Exit, Trouble> {
     if rustix::process::getpid().is_init() {
         std::process::exit(init::run().map_err(failed)?);
     }
     let log = log::start(if plan.json_log { LogFormat::Json } else { LogFormat::Text }, "quorate-sidecar");
     let runtime = runtime().map_err(failed)?;
     runtime.spawn(log.report_dropped());
+    let probes = runtime_for_probes().map_err(failed)?;
+    plan.settings.probes = Some(probes.handle().clone());
     // On this thread, because the service is killed when the thread that started it ends.
     let ended = runtime.block_on(serve(plan));
+    probes.shutdown_background();
     runtime.shutdown_timeout(Duration::from_secs(5));
     if let Err(why) = &ended {
         log.say(&format!("quorate: {why}"));

@@ -4,7 +4,7 @@ use super::Node;
 use crate::service::{Channel, snapshots::Snapshots};
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full, Limited};
-use std::{collections::BTreeMap, error::Error as _, pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error as _, ops::ControlFlow, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
@@ -138,22 +138,31 @@ async fn unless_silent<T>(node: &Node, check: impl Future<Output = T>) -> Option
     }
 }
 
-/// A check of the whole node is the sidecar's. One that names a service is the service's.
-pub(super) async fn respond(node: &Node, request: Request<Body>) -> Response<Body> {
+/// Responds to a check of the whole node. Gives back one that names a service.
+pub(super) async fn respond_for_node(
+    node: &Node,
+    request: Request<Body>,
+) -> ControlFlow<Response<Body>, Request<Body>> {
     let (head, body) = request.into_parts();
     let Ok(Ok(message)) = timeout(TIMEOUT, Limited::new(body, REQUEST_MAX).collect()).await else {
-        return Status::invalid_argument("the health check has no complete request").into_http();
+        return ControlFlow::Break(Status::invalid_argument("the health check has no complete request").into_http());
     };
     let message = message.to_bytes();
     let is_own = message.len() <= 5
         || !["Check", "Watch"].iter().any(|method| head.uri.path().rsplit('/').next() == Some(method));
     let request = Request::from_parts(head, Body::new(Full::new(message)));
-    if is_own {
-        _ = node.health.is_published.subscribe().wait_for(|is_published| *is_published).await;
-        let own = HealthServer::new(HealthService::from_health_reporter(node.health.reporter.clone()));
-        let Ok(response) = own.oneshot(request).await;
-        return response;
+    if !is_own {
+        return ControlFlow::Continue(request);
     }
+
+    _ = node.health.is_published.subscribe().wait_for(|is_published| *is_published).await;
+    let own = HealthServer::new(HealthService::from_health_reporter(node.health.reporter.clone()));
+    let Ok(response) = own.oneshot(request).await;
+    ControlFlow::Break(response)
+}
+
+/// Passes on a check that names a service, while the node serves.
+pub(super) async fn respond_for_service(node: &Node, request: Request<Body>) -> Response<Body> {
     match node.health.problem() {
         Some(why) => Status::unavailable(why).into_http(),
         None => node.service.clone().oneshot(request).await.unwrap_or_else(Status::into_http),

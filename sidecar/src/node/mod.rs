@@ -12,6 +12,7 @@
 //! | `holdings` | what the node has at a path |
 //! | `recovery` | the calls of `quorate recover` |
 //! | `health`, `watchdog` | whether the node serves; whether its disk hangs |
+//! | `probes` | answers probes ahead of calls |
 //! | `usage` | how full the node is |
 //! | `upstream`, `metadata_limit` | connections to a service in another process; how much metadata it takes |
 
@@ -30,6 +31,9 @@ mod identity_tests;
 mod membership;
 mod metadata_limit;
 mod peers;
+mod probes;
+#[cfg(test)]
+mod probes_tests;
 mod recovery;
 mod seed;
 mod upstream;
@@ -53,7 +57,7 @@ use crate::{
 };
 use bytes::Bytes;
 use control::Supervisors;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use health::{Cause, Health};
 use http::{Request, Response, header::AUTHORIZATION};
 use hyper::{body::Incoming, server::conn::http2};
@@ -63,6 +67,7 @@ use hyper_util::{
 };
 use membership::Membership;
 use peers::Peers;
+use probes::Runtimes;
 use quorate::{
     config::Secret,
     fencing::{EpochStore, FenceLayer, FenceServer},
@@ -81,6 +86,7 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     io,
+    ops::ControlFlow,
     path::PathBuf,
     sync::{
         Arc, Mutex, PoisonError,
@@ -90,6 +96,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
+    runtime::Handle,
     sync::{mpsc, watch},
     task::JoinSet,
     time::{sleep, timeout},
@@ -110,6 +117,9 @@ const STOP_STEP_MAX: Duration = Duration::from_secs(10);
 const QUIET: Duration = Duration::from_millis(250);
 /// For how long a call to a program delays a planned change of the primary. The next primary takes its retry.
 const LONG_AFTER: Duration = Duration::from_millis(250);
+const HEALTH: &str = "/grpc.health.v1.Health/";
+/// The second request of each probe.
+const FENCE_REPORT: &str = "/quorate.fence.v1.Fence/Report";
 const REFLECTION: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
@@ -135,6 +145,9 @@ pub struct Settings {
     pub simulated: Option<Simulated>,
     #[doc(hidden)]
     pub front: Option<Arc<dyn Front>>,
+    /// A runtime with timers that only answers probes. Default: they share that of the calls.
+    #[doc(hidden)] // For the binary.
+    pub probes: Option<Handle>,
 }
 
 /// What a simulation replaces.
@@ -149,8 +162,17 @@ impl Settings {
     /// The defaults.
     #[must_use]
     pub fn new(name: Storage, directory: PathBuf) -> Self {
-        let (token, dial, options, simulated) = Default::default();
-        Self { name, directory, token, dial, upload_timeout: Duration::from_secs(30), options, simulated, front: None }
+        Self {
+            name,
+            directory,
+            token: None,
+            dial: DialOptions::default(),
+            upload_timeout: Duration::from_secs(30),
+            options: Options::default(),
+            simulated: None,
+            front: None,
+            probes: None,
+        }
     }
 }
 
@@ -202,6 +224,8 @@ impl Node {
 pub struct Sidecar {
     node: Arc<Node>,
     fence: FenceLayer,
+    calls: Handle,
+    probes: Option<Handle>,
     _tasks: JoinSet<()>,
 }
 
@@ -231,7 +255,7 @@ impl Sidecar {
         plain: service::Calls,
         snapshots: Option<Arc<dyn Snapshots>>,
     ) -> io::Result<Self> {
-        let Settings { name, directory, token, dial, upload_timeout, options, simulated, front } = settings;
+        let Settings { name, directory, token, dial, upload_timeout, options, simulated, front, probes } = settings;
         let disk = simulated.is_none().then(|| directory.clone());
         let (epochs, network) = simulated.map(|of| (of.epochs, of.network)).unzip();
         let health = Arc::new(Health::new());
@@ -286,7 +310,7 @@ impl Sidecar {
         tasks.spawn(watchdog::watch_disk(Arc::clone(&node)));
         tasks.spawn(health::publish(Arc::clone(&node)));
         tasks.spawn(health::watch_service(Arc::clone(&node), service::channel(own), snapshots));
-        Ok(Self { node, fence, _tasks: tasks })
+        Ok(Self { node, fence, calls: Handle::current(), probes, _tasks: tasks })
     }
 
     /// Serves one connection, after its TLS handshake if it has one.
@@ -300,9 +324,10 @@ impl Sidecar {
     /// Not generic, so that the path of a call is compiled once, with this package's optimizations.
     fn serve_boxed(&self, connection: Box<dyn Stream>) -> BoxFuture<'static, ()> {
         let (node, open) = (Arc::clone(&self.node), Arc::clone(&self.node));
+        let runtimes = Arc::new(Runtimes::new(self.calls.clone(), self.probes.clone()));
+        let of_requests = Arc::clone(&runtimes);
         let service = self.fence.layer(tower::service_fn(move |request: Request<Incoming>| {
-            let node = Arc::clone(&node);
-            async move { Ok::<_, Infallible>(respond(node, request.map(GrpcBody::new)).await) }
+            respond(Arc::clone(&node), Arc::clone(&of_requests), request.map(GrpcBody::new)).map(Ok::<_, Infallible>)
         }));
         let serving = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -316,13 +341,14 @@ impl Sidecar {
             .keep_alive_interval(KEEPALIVE)
             .serve_connection(TokioIo::new(WriteCoalescer::new(connection)), TowerToHyperService::new(service));
         let displaced = open.membership.identity.until_displaced();
-        Box::pin(async move {
+        let connection = Box::pin(async move {
             tokio::select! {
                 _ = serving => {}
                 () = open.closed() => {}
                 () = displaced => {}
             }
-        })
+        });
+        Box::pin(async move { runtimes.drive(connection).await })
     }
 
     /// Leaves the cluster so that no call fails, and so that the next start needs no snapshot. Takes a second or two, and at most 30.
@@ -377,8 +403,30 @@ impl Sidecar {
     }
 }
 
-/// The fence has let the call pass. Rare calls are boxed, so that the future of a client's call stays small.
-async fn respond(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBody> {
+/// The fence has let the request pass.
+async fn respond(node: Arc<Node>, runtimes: Arc<Runtimes>, mut request: Request<GrpcBody>) -> Response<GrpcBody> {
+    if request.uri().path().starts_with(HEALTH) {
+        // Routers pass other methods on, over the connections of their calls.
+        let is_check = request.uri().path().strip_prefix(HEALTH) == Some("Check");
+        request = match Box::pin(health::respond_for_node(&node, request)).await {
+            ControlFlow::Break(response) => {
+                if is_check {
+                    runtimes.record_probe();
+                }
+                return response;
+            }
+            ControlFlow::Continue(for_service) => for_service,
+        };
+    }
+    if runtimes.has_moved() && request.uri().path() != FENCE_REPORT {
+        runtimes.respond_among_calls(Box::pin(dispatch(node, request))).await
+    } else {
+        dispatch(node, request).await
+    }
+}
+
+/// Rare calls are boxed, so that the future of a client's call stays small.
+async fn dispatch(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBody> {
     let method = request.uri().path();
     if let Some(method) = method.strip_prefix("/quorate.fence.v1.Fence/") {
         if method == "ReportLatest" {
@@ -399,8 +447,8 @@ async fn respond(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcBo
         Box::pin(recovery::accept(node, request)).await
     } else if method == peers::METHOD {
         Box::pin(peers::accept(node, request)).await
-    } else if method.starts_with("/grpc.health.v1.Health/") {
-        Box::pin(health::respond(&node, request)).await
+    } else if method.starts_with(HEALTH) {
+        Box::pin(health::respond_for_service(&node, request)).await
     } else if REFLECTION.contains(&method) {
         node.service.clone().oneshot(request).await.unwrap_or_else(Status::into_http)
     } else {
