@@ -71,11 +71,13 @@ while os.write(1, pages[:1]) and (data := os.read(0, 1)):
 #[test]
 fn the_kernel_announces_a_write_to_an_idle_file() {
     let (run, files, ino) = crowded(Fsync::Defer);
-    retire(&run, ino);
-    files[0].write_all_at(&[b'a'; PAGE], 0).unwrap();
-    assert!(run.view.writable().contains(&ino));
-    // After a write without an announcement no file would be chosen.
-    retire(&run, ino);
+    // The first lookup of the keeper's name for the file refreshes its attributes too, so only later rounds prove anything.
+    for _ in 0..3 {
+        // After a write without an announcement no file would be chosen.
+        retire(&run, ino);
+        files[0].write_all_at(&[b'a'; PAGE], 0).unwrap();
+        assert!(run.view.writable().contains(&ino));
+    }
 }
 
 #[test]

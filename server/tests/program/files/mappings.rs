@@ -58,6 +58,24 @@ fn more_files_are_flushed_than_the_keeper_may_open() {
 }
 
 #[test]
+fn idle_open_files_leave_the_flushes_and_their_next_write_survives() {
+    let mut files = Files::start(&[]);
+    let primary = files.primary();
+    let keepers = files.processes(primary, "quorate-keeper");
+    // The keeper holds each file that it flushes open.
+    let descriptors = |keeper: &Pid| fs::read_dir(format!("/proc/{}/fd", keeper.as_raw_pid())).unwrap().count();
+    let flushed = || keepers.iter().map(descriptors).max().unwrap();
+
+    files.put("kept:300", b"one").unwrap();
+    until("the idle files are no longer flushed", || (100..200).contains(&flushed()));
+    files.put("kept:300", b"two").unwrap();
+    files.kill(primary);
+    for key in ["0", "150", "299"] {
+        assert_eq!(files.read(key).unwrap(), "onetwo");
+    }
+}
+
+#[test]
 fn nothing_is_acknowledged_on_top_of_the_lost_write_of_a_killed_worker() {
     let files = Files::start(&[]);
     let primary = files.primary();

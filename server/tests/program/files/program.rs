@@ -19,7 +19,9 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    ptr, thread,
+    ptr,
+    sync::Mutex,
+    thread,
 };
 use tonic::{Request, Response, Status, transport::Server};
 
@@ -59,6 +61,7 @@ fn put(key: &str, data: &[u8]) -> io::Result<()> {
         Some(("many", count)) => {
             (0..count.parse().unwrap()).try_for_each(|name: u32| write_mapped("open", &path(&name.to_string()), data))
         }
+        Some(("kept", count)) => append_to_kept_files(count.parse().unwrap(), data),
         Some((how @ ("child" | "killed"), _)) => {
             let mut child = Command::new("setsid");
             child.arg(env::current_exe()?).args(ARGUMENTS).stderr(Stdio::piped());
@@ -68,6 +71,16 @@ fn put(key: &str, data: &[u8]) -> io::Result<()> {
         }
         Some((how, _)) => write_mapped(how, &path(key), data),
     }
+}
+
+/// The files are named by their numbers, and stay open.
+fn append_to_kept_files(count: usize, data: &[u8]) -> io::Result<()> {
+    static KEPT: Mutex<Vec<File>> = Mutex::new(Vec::new());
+    let mut kept = KEPT.lock().unwrap();
+    for name in kept.len()..count {
+        kept.push(File::create_new(path(&name.to_string()))?);
+    }
+    kept.iter_mut().try_for_each(|file| file.write_all(data))
 }
 
 /// Writes to a shared mapping whose descriptor is closed. `how` says what happens to the mapping or its file.
