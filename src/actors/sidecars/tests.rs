@@ -11,9 +11,10 @@ use crate::{
         election::Target,
         epoch::EpochLog,
         health::voter::RegistrationProblem,
-        ids::{NodeId, RepositoryId},
+        ids::{Incarnation, NodeId, RepositoryId, Voter},
         sidecar::{Claim, FromSidecar, Order, Reply, Report, Request, RequestKind, SidecarMessage, ToSidecar},
     },
+    store::{Answer, CasOutcome, ElectionSnapshot, ElectionStore, PrimaryChange, Proposal},
     testing::{
         MockNode,
         actors::{TestBed, node},
@@ -24,14 +25,17 @@ use crate::{
 };
 use actix::prelude::*;
 use futures_util::{
-    StreamExt as _,
+    FutureExt as _, StreamExt as _,
     stream::{self, BoxStream},
 };
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 const LOG: &str = "sidecar-1";
 
@@ -169,12 +173,13 @@ async fn requests_beyond_the_limit_wait_in_the_stream() {
     assert_eq!(requests.next().await.unwrap().0.2.id, 256);
 }
 
-#[actix::test]
-async fn only_sidecars_get_a_control_stream_and_only_while_the_supervisor_runs() {
-    let (config, _) = config(&Recorder::default()).await;
-    let guardian = Guardian::new(Vec::new()).start();
-    let watcher = SidecarWatcher {
-        store: Arc::new(crate::store::memory::MemoryStore::default()),
+fn start_watcher(
+    config: &ControlConfig<u64>,
+    store: Arc<dyn ElectionStore>,
+    guardian: &Addr<Guardian>,
+) -> Addr<SidecarWatcher<u64>> {
+    SidecarWatcher {
+        store,
         shared: config.shared.clone(),
         sidecars: config.sidecars.clone(),
         nodes: config.nodes.clone(),
@@ -182,7 +187,14 @@ async fn only_sidecars_get_a_control_stream_and_only_while_the_supervisor_runs()
         control_stream: Arc::new(|node| idle_actor(node.storage().as_str())),
         down: [].into(),
     }
-    .start();
+    .start()
+}
+
+#[actix::test]
+async fn only_sidecars_get_a_control_stream_and_only_while_the_supervisor_runs() {
+    let (config, _) = config(&Recorder::default()).await;
+    let guardian = Guardian::new(Vec::new()).start();
+    let watcher = start_watcher(&config, Arc::new(crate::store::memory::MemoryStore::default()), &guardian);
     let streams = async || {
         watcher.send(NodesChanged).await.unwrap();
         Vec::from_iter(guardian.send(GetRestarts).await.unwrap().into_keys())
@@ -190,6 +202,38 @@ async fn only_sidecars_get_a_control_stream_and_only_while_the_supervisor_runs()
     assert_eq!(streams().await, ["g1"]);
     config.shared.ended.send_replace(Some(RegistrationProblem::Lapsed));
     assert!(streams().await.is_empty());
+}
+
+/// A database whose warm-ups take so long. It counts them.
+struct WarmUps(Duration, AtomicU32);
+
+impl ElectionStore for WarmUps {
+    fn warm_up<'a>(&'a self, _: &'a Voter) -> Answer<'a, ()> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        Box::pin(sleep(self.0).map(Ok))
+    }
+    fn election_facts<'a>(&'a self, _: &'a Target) -> Answer<'a, Option<ElectionSnapshot>> {
+        unreachable!()
+    }
+    fn primary_cas<'a>(&'a self, _: &'a Proposal) -> Answer<'a, CasOutcome> {
+        unreachable!()
+    }
+    fn primary_history(&self, _: RepositoryId, _: u32) -> Answer<'_, Vec<PrimaryChange>> {
+        unreachable!()
+    }
+}
+
+#[actix::test]
+async fn a_slow_database_gets_fewer_warm_ups() {
+    let (config, _) = config(&Recorder::default()).await;
+    config.shared.voter.send_replace(Some(Voter { name: "s1".parse().unwrap(), incarnation: Incarnation(1) }));
+    let stores = [0, 100].map(|millis| Arc::new(WarmUps(Duration::from_millis(millis), AtomicU32::new(0))));
+    let guardian = Guardian::new(Vec::new()).start();
+    let _watchers = stores.each_ref().map(|store| start_watcher(&config, store.clone(), &guardian));
+    sleep(Duration::from_secs(10)).await;
+
+    let [quick, slow] = stores.map(|store| store.1.load(Ordering::Relaxed));
+    assert!(slow > 0 && 4 * slow < quick, "{slow} against {quick}");
 }
 
 #[actix::test]

@@ -79,3 +79,17 @@ impl AdvertisedByAddress {
         new
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_never_describes_its_fence_delays_calls_only_at_first() {
+        let advertised = Advertised::default();
+        for _ in 0..2 {
+            timeout(2 * DESCRIBED_WITHIN, advertised.until_described()).await.unwrap();
+            assert_eq!(advertised.created.elapsed(), DESCRIBED_WITHIN);
+        }
+    }
+}
