@@ -1,6 +1,6 @@
 //! Praefect's scenarios for assignments and replication factors, on all three stores.
 
-use super::lab::{Kind, Lab, PROFILES, patient, storage};
+use super::lab::{Kind, Lab, PROFILES, shorten_rounds, storage};
 use quorate::{
     Config, Error, Ports, Supervisor,
     rules::{
@@ -61,7 +61,7 @@ impl World {
         let mut config = Config::new(profile, "sqlite:unused");
         config.name = Some("s1".parse().unwrap());
         config.virtual_storages = cluster::scripted(["g1", "g2", "g3"]);
-        patient(&mut config);
+        shorten_rounds(&mut config);
         let ports = Ports::new(store.clone(), ScriptedTransport::default());
         World { store, supervisor: Supervisor::assemble(config, ports).await.unwrap() }
     }

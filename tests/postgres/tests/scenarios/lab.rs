@@ -27,13 +27,10 @@ use std::{
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(20);
 
-/// Prevents a supervisor on a busy machine from abstaining. In profile `praefect` none does.
-pub(crate) fn patient(config: &mut Config) {
+/// Saves time in profile `praefect`, whose verdicts take several long rounds.
+pub(crate) fn shorten_rounds(config: &mut Config) {
     if config.settings.profile == Profile::Praefect {
-        // Shorter rounds, to save time.
         config.health.interval = Duration::from_millis(100);
-    } else {
-        config.health.stall_limit = Duration::from_secs(1);
     }
 }
 

@@ -4,7 +4,7 @@
 //! The application routes requests itself, with the answers of one supervisor, which these tests check. This supervisor
 //! reaches some of the nodes, while two others form the quorum.
 
-use super::lab::{Kind, LIMIT, Lab, PROFILES, node, on_both, patient, storage};
+use super::lab::{Kind, LIMIT, Lab, PROFILES, node, on_both, shorten_rounds, storage};
 use quorate::{
     Config, Error, Ports, Supervisor,
     rules::{
@@ -83,7 +83,7 @@ async fn supervisor(lab: &Lab, profile: Profile, name: &str, up: &[&str]) -> Sup
     config.name = Some(name.parse().unwrap());
     config.settings = settings(profile);
     (config.start_timeout, config.request_timeout) = (LIMIT, LIMIT);
-    patient(&mut config);
+    shorten_rounds(&mut config);
     let address = |name: &str| format!("tcp://{name}:1");
     config.virtual_storages = cluster::scripted(NODES);
     let transport = ScriptedTransport::default();
