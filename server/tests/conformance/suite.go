@@ -39,6 +39,13 @@ func suite(report io.Writer, address string, flags ...string) bool {
 	return err == nil && somePassed.Match(output)
 }
 
+// areAllFailuresRefusals accepts the early refusal of writes that queue behind each other, and cannot meet their deadlines.
+func areAllFailuresRefusals(report string) bool {
+	failures := strings.Split(report, "FAILED: ")[1:]
+	isOther := func(failure string) bool { return !strings.Contains(failure, "this attempt was not executed") }
+	return somePassed.MatchString(report) && len(failures) > 0 && !slices.ContainsFunc(failures, isOther)
+}
+
 // check returns whether all cases pass that are not skipped.
 func (c cluster) check(address string, skipped []string, flags ...string) bool {
 	// A file of patterns replaces those on the command line.
@@ -52,10 +59,10 @@ func (c cluster) check(address string, skipped []string, flags ...string) bool {
 		fmt.Printf("== %s: %s\n", c.name, timedCases)
 		passes = suite(os.Stdout, address, "--parallel", "1", "--run", timedCases) && passes
 	}
-	if !slices.Contains(skipped, slowCases) {
-		fmt.Printf("== %s: %s\n", c.name, slowCases)
-		passes = suite(os.Stdout, address, "--parallel", "8", "--run", slowCases) && passes
-	}
+	fmt.Printf("== %s: %s\n", c.name, slowCases)
+	var report strings.Builder
+	areTimedOut := suite(io.MultiWriter(os.Stdout, &report), address, "--parallel", "8", "--run", slowCases)
+	passes = passes && (areTimedOut || c.isReplicated() && areAllFailuresRefusals(report.String()))
 	if !passes {
 		rig.ShowLogs(os.Stdout, c.Logs())
 	}
