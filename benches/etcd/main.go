@@ -106,6 +106,8 @@ func main() {
 		log.Fatal("-paired excludes -counts, -callgrind, -rebuild, -load and -rtt")
 	case o.isLoad:
 		allowed = scenarioNames()
+	case o.isPaired:
+		allowed = workloadNames()
 	case o.counts:
 		allowed = o.countedRows()
 	}

@@ -36,11 +36,16 @@ var faults = []struct {
 	signal syscall.Signal
 }{{killRow, syscall.SIGKILL}, {"gap after SIGSTOP", syscall.SIGSTOP}}
 
-// rowNames returns the rows of the first table.
-func rowNames() (names []string) {
+func workloadNames() (names []string) {
 	for _, w := range workloads {
 		names = append(names, w.name)
 	}
+	return names
+}
+
+// rowNames returns the rows of the first table.
+func rowNames() []string {
+	names := workloadNames()
 	for _, fault := range faults {
 		names = append(names, trialRows(fault.name)...)
 	}

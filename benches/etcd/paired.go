@@ -10,8 +10,6 @@ import (
 
 const portsPerSystem = 14
 
-var pairable = []string{"etcd", "former", "sidecars"}
-
 // withStages starts a cluster of each system, and stops them after play.
 func (o options) withStages(ctx context.Context, selected []system, play func([]stage)) error {
 	if len(selected) == 0 {
@@ -31,7 +29,7 @@ func (o options) withStages(ctx context.Context, selected []system, play func([]
 func (o options) measurePaired(ctx context.Context, selected []system) error {
 	last := len(selected) - 1
 	if last < 1 {
-		return fmt.Errorf("-paired needs at least two of the systems %v", pairable)
+		return fmt.Errorf("-paired needs at least two of the systems %v", rivals)
 	}
 	header := []string{selected[last].title + ", as a ratio to"}
 	for _, s := range selected[:last] {
@@ -62,6 +60,9 @@ func (o options) takeTurns(stages []stage, w workload) [][]float64 {
 		for turn := range stages {
 			i := (trial + turn) % len(stages)
 			got := stages[i].measureTimes(stages[i].client, w, nil)
+			if got.failed > 0 {
+				stages[i].fail(fmt.Errorf("%s: %d calls have failed, so the figures cannot be compared", w.name, got.failed))
+			}
 			if w.callers == 1 {
 				figures[i] = append(figures[i], got.value)
 			} else {

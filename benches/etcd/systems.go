@@ -25,6 +25,9 @@ var systems = []system{
 	{"files", "files", withFiles.measure},
 }
 
+// rivals are the systems that -counts and -paired compare.
+var rivals = []string{"etcd", "former", "sidecars"}
+
 func measureFormer(l *lab, r results) {
 	l.binary = l.former
 	withSidecars.measure(l, r)
@@ -42,9 +45,9 @@ func (o options) missing(s system) error {
 	_, noEtcd := exec.LookPath("etcd")
 	_, noFuse := os.Stat("/dev/fuse")
 	switch {
-	case o.counts && !slices.Contains([]string{"etcd", "former", "sidecars"}, s.name), o.callgrind && s.name == "etcd":
+	case o.counts && !slices.Contains(rivals, s.name), o.callgrind && s.name == "etcd":
 		return errors.New("it is not counted")
-	case o.isPaired && !slices.Contains(pairable, s.name):
+	case o.isPaired && !slices.Contains(rivals, s.name):
 		return errors.New("it is not paired")
 	case s.name == "former" && o.former == "":
 		return errors.New("it needs -former")
