@@ -32,7 +32,7 @@ view=(-p quorate-files --features mount-tests --lib --locked)
 disks=(-p quorate-sidecar --test disks --locked)
 
 mount_tools=(fusermount3 mkfs.ext4 python)
-server_tools=(postgres pgbouncer chromium shellcheck promtool procps git openssl systemd-analyze "${mount_tools[@]}")
+server_tools=(postgres pgbouncer chromium shellcheck promtool procps git openssl strace systemd-analyze "${mount_tools[@]}")
 history_tools=(go postgres ip nft mkfs.ext4)
 
 # Builds the binaries as the tests do, so that no dependency is built twice.

@@ -4,7 +4,7 @@ use crate::{
     copies::up_to_date,
     sidecars::{Client, PATH, data, dev, small_cluster, with_first_write},
 };
-use quorate_test_rig::{Cluster, until};
+use quorate_test_rig::{Cluster, binary, output, until};
 use std::{
     fs,
     io::{self, Write as _},
@@ -13,6 +13,7 @@ use std::{
         net::UnixStream,
     },
     path::{Path, PathBuf},
+    process::Command,
 };
 use tonic::Code;
 
@@ -195,6 +196,8 @@ fn zones_and_settings_are_restored_on_request() {
     assert!(settings.contains("voter_ttl = 6000"), "`dev` passes timeouts on: {settings}");
     set("rack-b", "80", "watermark=98");
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 0, "only --settings restores");
+    let unwritable = ["--all", "--settings", "--progress=/dev/null/progress"];
+    assert_ends(repo(&cluster, "restore", &directory, &unwritable), 4, "nothing was changed");
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--settings"]), 0, "priority of g2: 80 → 70");
     until("the settings are back", || well(&cluster, &["settings"]) == settings);
     until("g1 is in its zone", || cluster.ask_first(&["nodes"]).1.contains("rack-a"));
@@ -203,6 +206,51 @@ fn zones_and_settings_are_restored_on_request() {
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("rack-a", "rack-c")).unwrap();
     assert_ends(repo(&cluster, "restore", &directory, &["--all", "--settings"]), 4, "its checksum");
     assert_ends(repo(&cluster, "restore", &directory, &["--all"]), 0, "Restored 1");
+}
+
+/// Runs the CLI below a wrapper, and returns the exit code and all output.
+fn wrapped(cluster: &Cluster, wrapper: &[&str], arguments: &[&str]) -> (i32, String) {
+    let mut command = Command::new(wrapper[0]);
+    command.args(&wrapper[1..]).arg(binary()).args(arguments).current_dir(cluster.folder());
+    command.env("QUORATE_SERVER", cluster.socket()).env("XDG_STATE_HOME", cluster.folder().join("state"));
+    let (code, said, errors) = output(&mut command);
+    (code, said + &errors)
+}
+
+const RESTORE_SERIES: [&str; 6] = ["repo", "restore", "--all", "--from=series", "--yes", "--reason=a test"];
+
+#[test]
+fn a_share_needs_no_locks_links_modes_truncation_or_synced_directories() {
+    let (cluster, client, _) = backed_up();
+    let share = [
+        "strace",
+        "--follow-forks",
+        "--output=/dev/null",
+        "--inject=flock:error=ENOLCK",
+        "--inject=?link,linkat,?chmod,fchmod,fchmodat:error=EPERM",
+        "--inject=fsync:error=EINVAL",
+        "--inject=ftruncate,copy_file_range:error=EOPNOTSUPP",
+    ];
+    let backup = ["repo", "backup", "--all", "--under=series", "--keep=1"];
+    assert_ends(wrapped(&cluster, &share, &backup), 0, "has no locks");
+    assert_ends(wrapped(&cluster, &share, &backup), 0, "2 of them unchanged");
+    client.put("last", &[]).unwrap();
+    assert_ends(wrapped(&cluster, &share, &RESTORE_SERIES), 0, "Restored 2");
+    assert!(client.get("later", &[]).is_ok() && client.get("last", &[]).is_err());
+
+    let without_fsync = [share.as_slice(), &["--inject=fdatasync:error=EINVAL"]].concat();
+    assert_eq!(wrapped(&cluster, &without_fsync, &backup).0, 1, "success would promise that it is on disk");
+}
+
+#[test]
+fn a_backup_is_restored_from_a_read_only_mount() {
+    let (cluster, client, _) = backed_up();
+    next_backup(&cluster);
+    client.put("last", &[]).unwrap();
+    let read_only = ["unshare", "-rm", "sh", "-c", "mount --bind -o ro series series && exec \"$@\"", "sh"];
+    assert_ends(wrapped(&cluster, &read_only, &RESTORE_SERIES), 0, "Restored 2");
+    assert!(client.get("later", &[]).is_ok() && client.get("last", &[]).is_err());
+    assert_eq!(fs::read_dir(cluster.folder().join("state/quorate")).unwrap().count(), 0);
 }
 
 pub(crate) fn get(cluster: &Cluster, path: &str) -> String {

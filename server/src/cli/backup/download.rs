@@ -1,6 +1,6 @@
 //! Gets one repository's snapshot into a backup: from its primary, or from a previous backup if the primary says that nothing has changed.
 
-use super::{Manifest, Meter, Name, Snapshot, failed};
+use super::{Manifest, Meter, Name, Snapshot, failed, shares};
 use crate::cli::{
     Exit, Trouble,
     client::{Body, Client, query},
@@ -22,6 +22,7 @@ use std::{
 use tokio::{
     fs::{self, File},
     io::AsyncWriteExt as _,
+    task::spawn_blocking,
     time::timeout,
 };
 
@@ -69,7 +70,9 @@ impl Downloads<'_> {
         let mut response = self.request(name, previous.and_then(|(_, snapshot)| snapshot.etag.as_deref())).await?;
         if let Some((directory, snapshot)) = previous.filter(|_| response.status() == StatusCode::NOT_MODIFIED) {
             if snapshot.is_intact(directory).await {
-                self.link_or_copy(&name.file(directory), &path).await.map_err(failed(&path))?;
+                let from = name.file(directory);
+                let to = path.clone();
+                self.store(move || shares::link_or_copy(&from, &to)).await.map_err(failed(&path))?;
                 self.unchanged.update(|unchanged| unchanged + 1);
                 return Ok(Snapshot { time, ..snapshot.clone() });
             }
@@ -109,20 +112,14 @@ impl Downloads<'_> {
         }
         let sha256 = checker.finish().map_err(broken)?;
         file.flush().await.map_err(failed(path))?;
-        self.sync(file).await.map_err(failed(path))?;
+        let file = file.into_std().await;
+        self.store(move || file.sync_data()).await.map_err(failed(path))?;
         Ok((bytes, sha256))
     }
 
-    /// Either way the file outlives the previous backup. A symbolic link would not.
-    async fn link_or_copy(&self, from: &Path, to: &Path) -> io::Result<()> {
-        if fs::hard_link(fs::canonicalize(from).await?, to).await.is_err() {
-            fs::copy(from, to).await?;
-        }
-        self.sync(File::open(to).await?).await
-    }
-
-    async fn sync(&self, file: File) -> io::Result<()> {
-        file.sync_all().await?;
-        File::open(self.directory).await?.sync_all().await
+    /// Runs blocking work on a file of the backup, and then makes the file's name durable.
+    async fn store(&self, work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+        let directory = self.directory.to_owned();
+        spawn_blocking(move || work().and_then(|()| shares::sync_directory(&std::fs::File::open(directory)?))).await?
     }
 }

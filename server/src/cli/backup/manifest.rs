@@ -25,6 +25,13 @@ pub(crate) struct Selection {
     pub(crate) virtual_storage: Option<String>,
 }
 
+impl Selection {
+    pub(crate) fn contains(&self, name: &Name) -> bool {
+        self.path.iter().all(|path| *path == name.path)
+            && self.virtual_storage.iter().all(|of| *of == name.virtual_storage)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Name {
     pub(crate) virtual_storage: String,

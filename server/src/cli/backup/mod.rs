@@ -4,15 +4,21 @@ mod download;
 mod journal;
 mod manifest;
 mod meter;
+mod progress;
 mod series;
+#[cfg(test)]
+mod series_tests;
 mod setup;
+mod shares;
 
 pub(crate) use download::{Downloads, read_previous};
 pub(crate) use journal::Journal;
 pub(crate) use manifest::{FORMAT, Line, Manifest, Name, Selection, Snapshot};
 pub(crate) use meter::Meter;
-pub(crate) use series::{Pin, Series};
+pub(crate) use progress::default_progress;
+pub(crate) use series::{Pin, Series, newest_for};
 pub(crate) use setup::{Differences, Setup};
+pub(crate) use shares::sync_directory;
 
 use super::{
     Exit, Trouble,
@@ -35,8 +41,6 @@ use std::{
 };
 
 pub(crate) const MANIFEST: &str = "manifest.jsonl";
-/// Where an unfinished restore has its progress by default.
-pub(crate) const PROGRESS: &str = "restore.jsonl";
 /// The number of repositories that are transferred at a time.
 pub(crate) const CONCURRENCY: usize = 4;
 /// The size of the pieces in which files are read.

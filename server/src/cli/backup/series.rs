@@ -1,9 +1,12 @@
 //! A directory with one backup for each run of a recurring job.
 
-use super::{Journal, Line, MANIFEST, Manifest, PROGRESS, Selection, failed, open};
+use super::{
+    Journal, Line, MANIFEST, Manifest, Name, Selection, Snapshot, default_progress, failed, open, shares,
+};
 use crate::cli::{Exit, Trouble, print::note};
 use jiff::{Timestamp, civil::DateTime};
 use std::{
+    collections::BTreeMap,
     fs::{self, DirBuilder, File, TryLockError},
     io,
     os::unix::fs::DirBuilderExt as _,
@@ -18,8 +21,7 @@ const VANISHED_KEPT: Duration = Duration::from_secs(30 * 86_400);
 
 struct Member {
     directory: PathBuf,
-    is_complete: bool,
-    is_empty: bool,
+    is_restorable: bool,
 }
 
 pub(crate) struct Series {
@@ -30,52 +32,105 @@ pub(crate) struct Series {
     _lock: File,
 }
 
+impl Manifest {
+    /// An empty backup may be that of a lost database.
+    fn is_restorable(&self) -> bool {
+        self.is_complete && !self.snapshots.is_empty()
+    }
+}
+
+/// The subdirectories that are named by a time, the newest first.
+fn dated(parent: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut directories = Vec::new();
+    for entry in fs::read_dir(parent)? {
+        let entry = entry?;
+        if DateTime::strptime(NAME, entry.file_name().as_encoded_bytes()).is_ok() && entry.file_type()?.is_dir() {
+            directories.push(entry.path());
+        }
+    }
+    directories.sort_by(|left, right| right.cmp(left));
+    Ok(directories)
+}
+
+/// The backup of a series from which a selection is restored. `None`: the directory is no series.
+pub(crate) fn newest_for(parent: &Path, wanted: &Selection, is_partial: bool) -> Result<Option<PathBuf>, Trouble> {
+    let directories = dated(parent).unwrap_or_default();
+    if directories.is_empty() || parent.join(MANIFEST).exists() {
+        return Ok(None);
+    }
+    // A later backup has the data that this restore has only partly replaced.
+    if let Some(unfinished) = directories.iter().find(|directory| wanted.all && default_progress(directory).exists()) {
+        return Ok(Some(unfinished.clone()));
+    }
+
+    for directory in directories {
+        // Its job has ended before the first line.
+        if directory.join(MANIFEST).metadata().map_or(true, |manifest| manifest.len() == 0) {
+            continue;
+        }
+        // An older backup must not stand in for a damaged one unnoticed.
+        let Manifest { of, snapshots, is_complete, .. } = Manifest::read(&directory)?;
+        let is_wide_enough = of.all && (of.virtual_storage.is_none() || of.virtual_storage == wanted.virtual_storage);
+        let is_usable = |name: &Name| wanted.contains(name) && (is_complete || name.file(&directory).exists());
+        if (!wanted.all || (is_wide_enough && (is_complete || is_partial))) && snapshots.keys().any(is_usable) {
+            return Ok(Some(directory));
+        }
+    }
+    let what = wanted.path.clone().unwrap_or_else(|| "all repositories. --partial takes an incomplete one".to_owned());
+    Err(Trouble::new(Exit::Usage, format!("--from {} has no backup of {what}", parent.display())))
+}
+
 impl Series {
     pub(crate) fn open(parent: &Path, selection: &Selection) -> Result<Series, Trouble> {
         DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(failed(parent))?;
         let lock = File::options().create(true).append(true).open(parent.join(".lock")).map_err(failed(parent))?;
-        lock.try_lock().map_err(|error| {
+        shares::lock(&lock).map_err(|error| {
             Trouble::new(Exit::Refused, format!("--under {}: is another backup running? {error}", parent.display()))
         })?;
 
-        let mut earlier = Vec::new();
-        for entry in fs::read_dir(parent).map_err(failed(parent))? {
-            let entry = entry.map_err(failed(parent))?;
-            if DateTime::strptime(NAME, entry.file_name().as_encoded_bytes()).is_ok()
-                && entry.file_type().is_ok_and(|kind| kind.is_dir())
-                && let Ok(Manifest { of, is_complete, snapshots, .. }) = Manifest::read(&entry.path())
-                && of == *selection
-            {
-                earlier.push(Member { directory: entry.path(), is_complete, is_empty: snapshots.is_empty() });
-            }
-        }
-        earlier.sort_by(|left, right| right.directory.cmp(&left.directory));
+        let member = |directory: PathBuf| {
+            let manifest = Manifest::read(&directory).ok().filter(|manifest| manifest.of == *selection)?;
+            Some(Member { directory, is_restorable: manifest.is_restorable() })
+        };
+        let earlier = dated(parent).map_err(failed(parent))?.into_iter().filter_map(member).collect();
         Ok(Series { next: parent.join(Timestamp::now().strftime(NAME).to_string()), earlier, _lock: lock })
     }
 
     /// The last complete backup and the unfinished ones after it, the oldest first.
     pub(crate) fn previous(&self) -> Vec<PathBuf> {
-        let later = self.earlier.iter().take_while(|member| !member.is_restorable()).count();
+        let later = self.earlier.iter().take_while(|member| !member.is_restorable).count();
         self.earlier.iter().take(later + 1).rev().map(|member| member.directory.clone()).collect()
     }
 
-    /// Leaves `keep` complete backups. An unfinished or empty one displaces only its like, so that neither a failing job nor a lost
-    /// database deletes the last data.
+    /// Leaves each repository its `keep` latest snapshots, and as many complete backups. So neither a failing job nor a lost database
+    /// deletes the last data.
     pub(crate) fn prune(&self, keep: usize) -> Result<(), Trouble> {
         let Ok(own) = Manifest::read(&self.next) else { return Ok(()) };
-        let (restorable, others): (Vec<_>, Vec<_>) = self.earlier.iter().partition(|member| member.is_restorable());
-        let surplus: Vec<_> = if own.is_complete && !own.snapshots.is_empty() {
-            restorable.into_iter().skip(keep - 1).chain(others).collect()
-        } else {
-            others.into_iter().filter(|member| member.is_empty == own.snapshots.is_empty()).skip(keep - 1).collect()
+        let is_gone = |snapshot: &Snapshot| {
+            let time = humantime::parse_rfc3339(&snapshot.time);
+            let is_old = time.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > VANISHED_KEPT));
+            is_old && own.is_complete && !own.snapshots.contains_key(&snapshot.name)
         };
-        surplus.iter().try_for_each(|member| retire(&member.directory, &own))
-    }
-}
+        let mut later_snapshots: BTreeMap<Name, usize> = own.snapshots.keys().map(|name| (name.clone(), 1)).collect();
+        let mut later_backups = usize::from(own.is_restorable());
 
-impl Member {
-    fn is_restorable(&self) -> bool {
-        self.is_complete && !self.is_empty
+        for Member { directory, .. } in &self.earlier {
+            let manifest = Manifest::read(directory)?;
+            let mut needed = Vec::new();
+            let mut surplus = Vec::new();
+            for snapshot in manifest.snapshots.values().filter(|snapshot| snapshot.name.file(directory).exists()) {
+                let later = later_snapshots.entry(snapshot.name.clone()).or_default();
+                if *later < keep && !is_gone(snapshot) { &mut needed } else { &mut surplus }.push(&snapshot.name);
+                *later += 1;
+            }
+
+            if manifest.is_restorable() && later_backups < keep {
+                later_backups += 1;
+            } else if needed.is_empty() || !surplus.is_empty() {
+                retire(directory, &manifest, &needed, &surplus)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -99,38 +154,25 @@ impl Drop for Pin {
 fn is_being_restored(directory: &Path) -> bool {
     // On NFS an exclusive lock needs a file that is open for writing.
     let manifest = File::options().append(true).open(directory.join(MANIFEST)).map(Pin);
-    directory.join(PROGRESS).exists()
+    default_progress(directory).exists()
         || manifest.is_ok_and(|probe| matches!(probe.0.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-/// Deletes a backup, except for recent snapshots of repositories that the `newest` one lacks.
-fn retire(directory: &Path, newest: &Manifest) -> Result<(), Trouble> {
+/// Deletes the surplus snapshots of a backup, and all of it if none is needed.
+fn retire(directory: &Path, manifest: &Manifest, needed: &[&Name], surplus: &[&Name]) -> Result<(), Trouble> {
     // The newest backup has the data that the restore is about to replace.
     if is_being_restored(directory) {
         note(&format!("{} stays, because a restore from it is unfinished", directory.display()));
         return Ok(());
     }
+    let Some(example) = needed.first() else { return remove(directory).map_err(failed(directory)) };
 
-    let Manifest { mut snapshots, is_complete, .. } = Manifest::read(directory)?;
-    let is_expired = |time: &str| {
-        humantime::parse_rfc3339(time).is_ok_and(|time| time.elapsed().is_ok_and(|age| age > VANISHED_KEPT))
-    };
-    snapshots.retain(|name, _| name.file(directory).exists());
-    let (needless, vanished): (Vec<_>, Vec<_>) = snapshots
-        .values()
-        .partition(|snapshot| newest.snapshots.contains_key(&snapshot.name) || is_expired(&snapshot.time));
-    let Some(example) = vanished.first() else { return remove(directory).map_err(failed(directory)) };
-
-    if is_complete {
+    if manifest.is_complete {
         // A wrong count marks the backup as incomplete.
         Journal::open::<Line>(&directory.join(MANIFEST))?.0.add(&Line::End { snapshots: 0 })?;
     }
-    note(&format!(
-        "{} keeps the repositories that this backup lacks, such as {}",
-        directory.display(),
-        example.name.path
-    ));
-    needless.iter().try_for_each(|snapshot| fs::remove_file(snapshot.name.file(directory))).map_err(failed(directory))
+    note(&format!("{} keeps the repositories that later backups lack, such as {}", directory.display(), example.path));
+    surplus.iter().try_for_each(|name| fs::remove_file(name.file(directory))).map_err(failed(directory))
 }
 
 /// The manifest goes last, so that the next run finishes an interrupted removal.
@@ -142,81 +184,4 @@ fn remove(directory: &Path) -> io::Result<()> {
         }
     }
     fs::remove_dir_all(directory)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const BEGIN: &str = r#"{"begin":{"format":1,"of":{"all":true}}}"#;
-    const SNAPSHOT: &str = r#"{"snapshot":{"virtual_storage":"v","path":"a","time":"","bytes":0,"sha256":""}}"#;
-    const COMPLETE: &[&str] = &[BEGIN, SNAPSHOT, r#"{"end":{"snapshots":1}}"#];
-    const ALL: Selection = Selection { path: None, all: true, virtual_storage: None };
-
-    fn write(directory: &Path, lines: &[&str]) {
-        fs::create_dir(directory).unwrap();
-        fs::write(directory.join(MANIFEST), lines.join("\n")).unwrap();
-    }
-
-    #[test]
-    fn a_repository_that_the_cluster_has_lost_keeps_its_snapshot_for_a_month() {
-        let parent = tempfile::tempdir().unwrap();
-        let old = parent.path().join("2020-01-01T00-00-00.000Z");
-        let line = |path: &str, days: u64| {
-            let time = humantime::format_rfc3339(std::time::SystemTime::now() - Duration::from_secs(days * 86_400));
-            SNAPSHOT.replace(r#""a","time":"""#, &format!(r#""{path}","time":"{time}""#))
-        };
-        write(&old, &[BEGIN, &line("a", 1), &line("b", 29), &line("c", 31), r#"{"end":{"snapshots":3}}"#]);
-        let files = Vec::from_iter(Manifest::read(&old).unwrap().snapshots.keys().map(|name| name.file(&old)));
-        files.iter().for_each(|file| fs::write(file, "").unwrap());
-
-        let series = Series::open(parent.path(), &ALL).unwrap();
-        write(&series.next, COMPLETE);
-        series.prune(1).and_then(|()| series.prune(1)).unwrap();
-        assert_eq!(Vec::from_iter(files.iter().map(|file| file.exists())), [false, true, false]);
-        assert!(!Manifest::read(&old).unwrap().is_complete);
-    }
-
-    #[test]
-    fn a_backup_stays_until_its_restore_has_finished() {
-        let parent = tempfile::tempdir().unwrap();
-        let old = parent.path().join("2020-01-01T00-00-00.000Z");
-        write(&old, COMPLETE);
-        let series = Series::open(parent.path(), &ALL).unwrap();
-        write(&series.next, COMPLETE);
-        let stays = || series.prune(1).map(|()| old.exists()).unwrap();
-
-        let running = Pin::new(&old);
-        assert!(stays());
-        fs::write(old.join(PROGRESS), "").unwrap();
-        drop(running);
-        assert!(stays());
-        fs::remove_file(old.join(PROGRESS)).unwrap();
-        assert!(!stays());
-    }
-
-    #[test]
-    fn only_a_complete_backup_with_data_displaces_a_complete_one_of_its_series() {
-        let of_one = [r#"{"begin":{"format":1,"of":{"all":false,"path":"a"}}}"#, SNAPSHOT, COMPLETE[2]];
-        let earlier = [
-            ("2020-01-01T00-00-00.000Z", COMPLETE),
-            ("2020-01-02T00-00-00.000Z", &COMPLETE[..2]),
-            ("2020-01-03T00-00-00.000Z", &of_one),
-            ("before-the-upgrade", COMPLETE),
-        ];
-        for (own, expected) in [
-            (COMPLETE, [false, false, true, true]),
-            (&COMPLETE[..2], [true, false, true, true]),
-            (&[BEGIN, r#"{"end":{"snapshots":0}}"#], [true; 4]),
-        ] {
-            let parent = tempfile::tempdir().unwrap();
-            earlier.iter().for_each(|(name, lines)| write(&parent.path().join(name), lines));
-            let series = Series::open(parent.path(), &ALL).unwrap();
-            assert!(Series::open(parent.path(), &ALL).is_err_and(|why| why.exit == Exit::Refused));
-            assert_eq!(series.previous(), [earlier[0].0, earlier[1].0].map(|name| parent.path().join(name)));
-            write(&series.next, own);
-            series.prune(1).unwrap();
-            assert_eq!(earlier.map(|(name, _)| parent.path().join(name).exists()), expected, "{own:?}");
-        }
-    }
 }

@@ -86,7 +86,7 @@ impl Setup {
         let text = serde_json::to_string_pretty(self).map_err(failed(&path))? + "\n";
         let mut file =
             File::options().write(true).create(true).truncate(true).mode(0o600).open(&path).map_err(failed(&path))?;
-        file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed(&path))
+        file.write_all(text.as_bytes()).and_then(|()| file.sync_data()).map_err(failed(&path))
     }
 
     pub(crate) fn read(directory: &Path, sha256: &str) -> Result<Setup, Trouble> {

@@ -4,7 +4,7 @@ use crate::cli::{
     Cli, Exit, How, Trouble,
     backup::{
         CONCURRENCY, Downloads, FORMAT, Journal, Line, MANIFEST, Manifest, Meter, Name, Selection, Series, Setup,
-        Snapshot, Total, failed, intact, read_previous, retried,
+        Snapshot, Total, failed, intact, read_previous, retried, sync_directory,
     },
     client::{Client, query},
     pages,
@@ -41,7 +41,7 @@ pub(crate) struct Backup {
     /// For a recurring job: back up into a new subdirectory, with the last one as --previous
     #[arg(long, value_name = "DIRECTORY")]
     under: Option<PathBuf>,
-    /// With --under: afterwards delete all but this many complete backups
+    /// With --under: afterwards delete all but this many complete backups, and as many snapshots of each repository
     #[arg(long, value_name = "N", conflicts_with = "to", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
     /// With --under: export unchanged repositories, too
@@ -163,7 +163,7 @@ impl Backup {
             journal.add(&lines[0])?;
             // The parent may be unreadable, as a drop box is.
             for opened in [File::open(directory), File::open(directory.join(".."))].into_iter().flatten() {
-                opened.sync_all().map_err(failed(directory))?;
+                sync_directory(&opened).map_err(failed(directory))?;
             }
         }
         match Manifest::of(lines).map_err(failed(&file))? {

@@ -3,8 +3,8 @@
 use crate::cli::{
     Cli, Exit, Trouble,
     backup::{
-        CHUNK, CONCURRENCY, Differences, Journal, Manifest, Meter, Name, PROGRESS, Pin, Selection, Setup, Snapshot,
-        Total, failed, intact, retried,
+        CHUNK, CONCURRENCY, Differences, Journal, Manifest, Meter, Name, Pin, Selection, Setup, Snapshot,
+        Total, default_progress, failed, intact, newest_for, retried,
     },
     change::confirm,
     client::{Body, Client, query},
@@ -51,7 +51,7 @@ impl Progress {
 pub(crate) struct Restore {
     #[command(flatten)]
     selection: Selection,
-    /// The directory of `repo backup`
+    /// The directory of a backup, or that of `repo backup --under` for its newest one
     #[arg(long, value_name = "DIRECTORY")]
     from: PathBuf,
     /// Restore the repository under another path
@@ -60,7 +60,7 @@ pub(crate) struct Restore {
     /// Continue an unfinished restore, and leave alone what it has restored
     #[arg(long, conflicts_with = "path")]
     resume: bool,
-    /// Where --all records its progress. Default: restore.jsonl in the directory
+    /// Where --all records its progress. Default: restore.jsonl in the backup, or in ~/.local/state/quorate if that is read-only
     #[arg(long, value_name = "FILE", conflicts_with = "path")]
     progress: Option<PathBuf>,
     /// Restore what is intact of an incomplete or damaged backup
@@ -85,6 +85,8 @@ fn refused(why: String) -> Trouble {
 }
 
 fn begin(file: &Path, cluster: &Progress) -> Result<Journal, Trouble> {
+    // The state directory may be new. Opening the file reports why it cannot be made.
+    _ = file.parent().map(fs::create_dir_all);
     let begun = Journal::open::<Progress>(file).and_then(|(journal, _)| journal.add(cluster).map(|()| journal));
     begun.map_err(|why| refused(format!("{why}. Choose another file with --progress")))
 }
@@ -105,7 +107,15 @@ fn resume(file: &Path, cluster: &Progress, snapshots: &mut Vec<Snapshot>) -> Res
 }
 
 impl Restore {
-    pub(crate) fn run(self, cli: &Cli) -> Result<Exit, Trouble> {
+    pub(crate) fn run(mut self, cli: &Cli) -> Result<Exit, Trouble> {
+        if let Some(newest) = newest_for(&self.from, &self.selection, self.partial)? {
+            // The file does not say which backup it is for, and another one would replace the restored repositories again.
+            if self.resume && self.progress.is_some() {
+                return Err(refused("--resume with --progress needs the subdirectory of the backup".to_owned()));
+            }
+            note(&format!("the backup is {}", newest.display()));
+            self.from = newest;
+        }
         let _pin = Pin::new(&self.from);
         let manifest = Manifest::read(&self.from)?;
         let setup = self.setup(&manifest)?;
@@ -122,12 +132,12 @@ impl Restore {
             let resumed = resumed.transpose()?;
             let differences = self.differences(client, setup).await?;
             self.ask_first(client, &snapshots, &differences.details).await?;
+
+            // The last step that can refuse.
+            let new_file = file.as_deref().filter(|_| resumed.is_none());
+            let journal = new_file.map(|file| begin(file, &cluster)).transpose()?.or(resumed);
             // Before repositories are added, because zones decide where.
-            differences.apply(client).await?;
-            let journal = match (resumed, &file) {
-                (None, Some(file)) => Some(begin(file, &cluster)?),
-                (resumed, _) => resumed,
-            };
+            differences.apply(client).await.inspect_err(|_| _ = new_file.map(fs::remove_file))?;
             let meter = Meter::new("restored", snapshots.len());
             meter.during(self.upload_all(client, &snapshots, journal.as_ref(), &meter)).await?;
             file.iter().try_for_each(|file| fs::remove_file(file).map_err(failed(file)))?;
@@ -178,13 +188,11 @@ impl Restore {
     }
 
     fn selected(&self, manifest: Manifest) -> Result<Vec<Snapshot>, Trouble> {
-        let Selection { path, all, virtual_storage } = &self.selection;
-        if *all && !manifest.is_complete && !self.partial {
+        let all = self.selection.all;
+        if all && !manifest.is_complete && !self.partial {
             return Err(refused("the backup is incomplete. --partial restores what it has".to_owned()));
         }
-        let is_meant = |Snapshot { name, .. }: &Snapshot| {
-            path.iter().all(|path| *path == name.path) && virtual_storage.iter().all(|of| *of == name.virtual_storage)
-        };
+        let is_meant = |snapshot: &Snapshot| self.selection.contains(&snapshot.name);
         let selected: Vec<_> = manifest.snapshots.into_values().filter(is_meant).collect();
         match selected.len() {
             0 => Err(Trouble::new(Exit::Usage, format!("{} has no such repository", self.from.display()))),
@@ -209,7 +217,7 @@ impl Restore {
 
     /// A repository that is restored twice loses the writes in between, so the operator says whether to continue.
     fn progress_file(&self) -> Result<Option<PathBuf>, Trouble> {
-        let file = self.progress.clone().unwrap_or_else(|| self.from.join(PROGRESS));
+        let file = self.progress.clone().unwrap_or_else(|| default_progress(&self.from));
         match (self.selection.all, self.resume, file.exists()) {
             (false, ..) => Ok(None),
             (_, true, false) => Err(refused(format!("no restore is unfinished: there is no {}", file.display()))),
