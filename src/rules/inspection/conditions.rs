@@ -177,6 +177,10 @@ impl Conditions {
         self.nodes_that(|verdict, _| verdict == Verdict::Healthy)
     }
 
+    pub(super) fn undecided(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes_that(|verdict, _| verdict == Verdict::Undecided)
+    }
+
     /// The configured nodes that are draining.
     pub fn draining(&self) -> impl Iterator<Item = NodeId> {
         self.nodes_that(|_, attributes| attributes.draining)

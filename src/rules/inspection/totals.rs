@@ -151,6 +151,8 @@ impl Conditions {
 #[derive(Debug, Clone)]
 pub struct PlannedStop {
     conditions: Conditions,
+    /// The same if all nodes without a verdict serve. A stop must not harm what may be served now.
+    at_best: Conditions,
     nodes: BTreeSet<NodeId>,
     others: BTreeSet<NodeId>,
     unreliable: BTreeSet<NodeId>,
@@ -162,13 +164,12 @@ impl PlannedStop {
     pub fn new(mut conditions: Conditions, nodes: BTreeSet<NodeId>) -> Self {
         // A pause or a stale database ends, and must not hide that a write quorum would be missing then.
         (conditions.elections, conditions.is_database_unusable) = (Elections::All, false);
-        // A node without a verdict may still be serving.
-        let is_undecided =
-            |node: &&NodeId| conditions.verdict(&node.virtual_storage, &node.storage) == Some(Verdict::Undecided);
-        let undecided = nodes.iter().filter(is_undecided).cloned().collect();
+        let undecided: BTreeSet<NodeId> = conditions.undecided().collect();
         let others = conditions.draining().filter(|node| !nodes.contains(node)).collect();
         Self {
-            conditions: conditions.with_verdict(&undecided, Verdict::Healthy),
+            at_best: conditions.clone().with_verdict(&undecided, Verdict::Healthy),
+            // Only the other nodes need a verdict to count.
+            conditions: conditions.with_verdict(&(&undecided & &nodes), Verdict::Healthy),
             nodes,
             others,
             unreliable: BTreeSet::new(),
@@ -217,7 +218,7 @@ impl PlannedStop {
         }
         let subject = self.conditions.subject(state);
         let is_unreliable = among(&self.unreliable, state);
-        let now = subject.assess(|_| false);
+        let now = self.at_best.subject(state).assess(|_| false);
         let after = subject.assess(|storage| self.stops(state, storage) || is_unreliable(storage));
         let contributes =
             || subject.assess(|storage| among(&self.others, state)(storage) || is_unreliable(storage)) != after;

@@ -16,7 +16,9 @@ pub(super) const PROGRESS: &str = "restore.jsonl";
 pub(crate) fn default_progress(backup: &Path) -> PathBuf {
     let inside = backup.join(PROGRESS);
     let is_read_only = access(backup, Access::WRITE_OK).is_err();
-    in_state_directory(backup).filter(|outside| outside.exists() || (is_read_only && !inside.exists())).unwrap_or(inside)
+    in_state_directory(backup)
+        .filter(|outside| outside.exists() || (is_read_only && !inside.exists()))
+        .unwrap_or(inside)
 }
 
 fn in_state_directory(backup: &Path) -> Option<PathBuf> {

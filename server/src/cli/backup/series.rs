@@ -1,8 +1,6 @@
 //! A directory with one backup for each run of a recurring job.
 
-use super::{
-    Journal, Line, MANIFEST, Manifest, Name, Selection, Snapshot, default_progress, failed, open, shares,
-};
+use super::{Journal, Line, MANIFEST, Manifest, Name, Selection, Snapshot, default_progress, failed, open, shares};
 use crate::cli::{Exit, Trouble, print::note};
 use jiff::{Timestamp, civil::DateTime};
 use std::{

@@ -44,7 +44,8 @@ fn left(directory: &Path) -> String {
 /// Runs the job once for each word, and returns what is left of all.
 fn after_runs(runs: &str, keep: usize) -> String {
     let parent = tempfile::tempdir().unwrap();
-    let days = Vec::from_iter((1..).zip(runs.split(' ')).map(|(number, letters)| (day(parent.path(), number), letters)));
+    let days =
+        Vec::from_iter((1..).zip(runs.split(' ')).map(|(number, letters)| (day(parent.path(), number), letters)));
     for (directory, letters) in &days {
         let mut series = Series::open(parent.path(), &ALL).unwrap();
         series.next.clone_from(directory);

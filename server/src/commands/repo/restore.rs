@@ -3,8 +3,8 @@
 use crate::cli::{
     Cli, Exit, Trouble,
     backup::{
-        CHUNK, CONCURRENCY, Differences, Journal, Manifest, Meter, Name, Pin, Selection, Setup, Snapshot,
-        Total, default_progress, failed, intact, newest_for, retried,
+        CHUNK, CONCURRENCY, Differences, Journal, Manifest, Meter, Name, Pin, Selection, Setup, Snapshot, Total,
+        default_progress, failed, intact, newest_for, retried,
     },
     change::confirm,
     client::{Body, Client, query},
