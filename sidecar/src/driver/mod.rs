@@ -109,7 +109,9 @@ async fn run(
     };
     let served = AssertUnwindSafe(driver.serve(suspended, &mut events)).catch_unwind().await;
     let Err(error) = served.unwrap_or_else(|_| Err(io::Error::other("its task has panicked"))) else { return };
-    tracing::error!(%error, path = &*driver.path, "the log of a repository has failed");
+    if !crate::log::is_closed(&error) {
+        tracing::error!(%error, path = &*driver.path, "the log of a repository has failed");
+    }
     let error = Arc::new(error);
     let fail = |caller: mpsc::UnboundedSender<_>| _ = caller.send(Err(Error::Log(Arc::clone(&error))));
     driver.callers.drain().for_each(|(_, caller)| fail(caller));

@@ -42,6 +42,7 @@ mod released_tests;
 mod tests;
 
 pub(crate) use batches::Batches;
+pub(crate) use batches::is_closed;
 pub(crate) use change::Change;
 pub(crate) use head::Head;
 pub(crate) use logs::Logs;
