@@ -133,7 +133,7 @@ impl Failed {
         let Error::RepositoryNotFound = error else { return Self::new(Failure::Final, refusal::of(error)) };
         let message = format!(
             "repository {:?} is not recorded: add it with `quorate repo add {} --reason TEXT`, or set `create = true` for the \
-             router, so that the first write adds it",
+             router, so that the first write adds it. If the database was lost, add nothing and run `quorate recover`",
             path.as_str(),
             refusal::quoted(path.as_str())
         );

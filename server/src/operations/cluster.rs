@@ -1,7 +1,7 @@
 //! Operations on nodes, supervisors and settings.
 
 use super::{
-    requests::{Context, Prepared, done, parsed},
+    requests::{Context, Prepared, done, foreign_nodes, parsed},
     zones::no_zone,
 };
 use crate::{
@@ -63,15 +63,13 @@ pub(super) fn clear_penalty<C: Clone + Send + Sync + 'static>(
 pub(super) async fn repair<C: Clone + Send + Sync + 'static>(context: Context<C>) -> Result<Prepared, Refusal> {
     let stale = context.supervisor.stale_database().map(|stale| stale.to_string());
     // A single wrong address must not stand in the way of a stale database.
-    if stale.is_none() {
-        let supervisors = context.supervisor.cluster_status().await.into_iter().flat_map(|status| status.supervisors);
-        let mut votes = supervisors.filter(|supervisor| supervisor.is_live).flat_map(|supervisor| supervisor.votes);
-        if let Some((node, _)) = votes.find(|(_, vote)| vote.reason.as_deref() == Some("foreign_fence")) {
-            return Err(Refusal::conflict(format!(
-                "{node} belongs to another cluster, which a new era does not change. Check its address and `database.url`. \
-                 If the database was lost, restore its backup or run `quorate recover`"
-            )));
-        }
+    if stale.is_none()
+        && let Some(node) = foreign_nodes(&context.supervisor).await.first()
+    {
+        return Err(Refusal::conflict(format!(
+            "{node} belongs to another cluster, which a new era does not change. Check its address and `database.url`. \
+             If the database was lost, restore its backup or run `quorate recover`"
+        )));
     }
     let text = match &stale {
         Some(why) => format!(

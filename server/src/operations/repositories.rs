@@ -1,12 +1,12 @@
 //! Operations on single repositories.
 
-use super::requests::{Context, Prepared, done, parsed, primary_of};
+use super::requests::{Context, Prepared, done, foreign_nodes, parsed, primary_of};
 use crate::{model::Lookup, refusal::Refusal, target, words::count};
 use quorate::{
     Error, Supervisor,
     rules::{
         election::Target,
-        ids::{NodeId, RelativePath, RepositoryId, Storage},
+        ids::{NodeId, RelativePath, RepositoryId, Storage, VirtualStorage},
     },
     store::NewRepository,
 };
@@ -105,6 +105,24 @@ pub(crate) async fn is_recorded_from<C: Clone + Send + Sync + 'static>(
     })
 }
 
+/// Refuses a record in what may be the replacement of a lost database, because `quorate recover` needs an empty one.
+async fn check_not_lost<C: Clone + Send + Sync + 'static>(
+    supervisor: &Supervisor<C>,
+    of: &VirtualStorage,
+) -> Result<(), Refusal> {
+    // A single wrong address must not stand in the way.
+    if supervisor.nodes().iter().any(|node| node.node().virtual_storage == *of && node.is_healthy()) {
+        return Ok(());
+    }
+    match foreign_nodes(supervisor).await.iter().find(|node| node.virtual_storage == *of) {
+        Some(node) => Err(Refusal::conflict(format!(
+            "no node is healthy, and {node} belongs to another cluster. Check `database.url`. \
+             If the database was lost, restore its backup or run `quorate recover`"
+        ))),
+        None => Ok(()),
+    }
+}
+
 pub(super) async fn add<C: Clone + Send + Sync + 'static>(
     context: Context<C>,
     path: &str,
@@ -152,6 +170,7 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
         }
         Err(error) => return Err(error.into()),
     }
+    check_not_lost(&supervisor, &of).await?;
     if is_new && supervisor.has_sidecars(&of) && quorate_router::paths_reach_commands(&supervisor, &of) != Some(false) {
         quorate_router::check_new_path(&path)
             .map_err(|why| Refusal::invalid(format!("{why}. If it exists already, name its node with --replica")))?;

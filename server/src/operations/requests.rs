@@ -5,7 +5,7 @@ use crate::{access::Role, model::operations::OperationReport, refusal::Refusal};
 use futures_util::future::BoxFuture;
 use quorate::{
     Error, Supervisor,
-    rules::{election::ElectionFacts, epoch::Epoch},
+    rules::{election::ElectionFacts, epoch::Epoch, ids::NodeId},
     store::Current,
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -155,4 +155,11 @@ fn has_nul(value: &Value) -> bool {
         Value::Object(fields) => fields.iter().any(|(name, value)| name.contains('\0') || has_nul(value)),
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
     }
+}
+
+/// The nodes that a live supervisor has found to belong to another cluster, as all do after the loss of the database.
+pub(super) async fn foreign_nodes<C: Clone + Send + Sync + 'static>(supervisor: &Supervisor<C>) -> Vec<NodeId> {
+    let supervisors = supervisor.cluster_status().await.into_iter().flat_map(|status| status.supervisors);
+    let votes = supervisors.filter(|supervisor| supervisor.is_live).flat_map(|supervisor| supervisor.votes);
+    votes.filter(|(_, vote)| vote.reason.as_deref() == Some("foreign_fence")).map(|(node, _)| node).collect()
 }

@@ -77,6 +77,23 @@ fn drill_lagging_and_moving_tenants_come_back_with_every_write() {
 }
 
 #[test]
+fn no_repository_is_added_to_the_empty_replacement_of_a_lost_database() {
+    let site = site(None);
+    let tenants = site.add_tenants("s1", 1);
+    site.write("s1", &tenants, "before");
+    site.stop("s1");
+    site.supervisor("s2");
+    site.until_says("s2", "node g1", "belongs to another cluster");
+    let (code, said) = site.ask("s2", "repo add tenant-0 --yes --reason=test");
+    assert!(code == 4 && said.contains("quorate recover"), "{said}");
+
+    site.stop("s2");
+    site.recover("s2", 0, &["--yes"]);
+    site.supervisor("s2");
+    site.assert_complete("s2", &tenants);
+}
+
+#[test]
 fn a_supervisor_of_the_lost_database_is_fenced_even_if_that_returns() {
     let mut database = Server::new();
     database.control("start");
