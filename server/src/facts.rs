@@ -94,6 +94,10 @@ pub struct Facts {
     pub sidecars: Reports,
     /// The rest of those reports.
     pub sidecar_details: BTreeMap<NodeId, Details>,
+    /// The supervisor's credential files that have changed and cannot be used, each with the reason.
+    pub unusable_credentials: Vec<String>,
+    /// The lines of its token files that probably do not mean what they say.
+    pub suspect_token_lines: Vec<String>,
     /// Some of the paths that a recovery has left without a record.
     pub unrecovered: Vec<String>,
     /// What moves; `None` until it has been read, and where replicas do not move.

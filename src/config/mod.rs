@@ -28,17 +28,20 @@ mod secret;
 pub mod sections;
 mod table;
 mod text;
+mod token_file;
 
 #[doc(hidden)] // For the router and the daemon.
 pub use crate::support::files::Watched;
 #[doc(hidden)] // For the router and the daemon.
-pub use crate::support::files::{Renewed, read_file, read_text_file};
+pub use crate::support::files::{Renewed, SUSPECT_TOKEN_LINES, UNUSABLE_CREDENTIALS, read_file, read_text_file};
 pub use database::{DatabaseConfig, DatabaseUrl};
 pub use environment::PREFIX;
 pub use error::{ConfigError, Problem};
 #[doc(hidden)] // For the manual.
 pub use page::reference;
 pub use secret::Secret;
+#[doc(hidden)] // For the daemon.
+pub use token_file::log_suspect_token_lines;
 
 use crate::rules::{
     health::{Thresholds, error_tracker::ErrorLimits, recusal::Limits, timeouts::ProbeTimeouts},

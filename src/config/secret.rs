@@ -1,17 +1,8 @@
 //! Text that is never shown.
 
-use crate::support::files::{Watched, read_text_file};
-use std::{
-    fmt, io,
-    panic::AssertUnwindSafe,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
-
-/// Maximum number of tokens in a file. A wrong signature is checked against each.
-const TOKENS_MAX: usize = 16;
-/// Maximum length of a token in a file, in bytes.
-const TOKEN_BYTES_MAX: usize = 65_536;
+use super::token_file;
+use crate::support::files::{SUSPECT_TOKEN_LINES, Watched, read_text_file};
+use std::{fmt, io, panic::AssertUnwindSafe, path::PathBuf, sync::Arc};
 
 /// A password or a token. `Debug` shows `***`. Two from the same file are equal, whatever it held when each was read.
 #[derive(Clone)]
@@ -39,7 +30,15 @@ impl Secret {
     pub fn from_file(path: impl Into<PathBuf>) -> io::Result<Self> {
         let path = path.into();
         let source = path.clone();
-        let tokens = Watched::new([path.clone()], move || read_tokens(&source))?;
+        let concerns = SUSPECT_TOKEN_LINES.register();
+        let tokens = Watched::new([path.clone()], move || {
+            let parsed = token_file::parse(&read_text_file(&source)?)?;
+            let suspects = parsed.suspects.iter().map(|line| format!("{}: {line}", source.display()));
+            if concerns.replace(&Vec::from_iter(suspects)) {
+                token_file::log_suspect_token_lines();
+            }
+            io::Result::Ok(parsed.tokens)
+        })?;
         let text = tokens.settled().first().cloned().unwrap_or_default();
         Ok(Self { text, file: Some(Arc::new(TokenFile { path, tokens: AssertUnwindSafe(tokens) })) })
     }
@@ -61,27 +60,6 @@ impl Secret {
     pub(crate) fn of_file(&self) -> Option<Arc<[String]>> {
         self.file.as_ref().map(|file| file.tokens.settled())
     }
-}
-
-/// No error quotes the file.
-fn read_tokens(path: &Path) -> io::Result<Arc<[String]>> {
-    let text = read_text_file(path)?;
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.is_empty());
-    let tokens: Arc<[String]> = lines.take(TOKENS_MAX + 1).map(str::to_owned).collect();
-    let is_token = |token: &String| token.len() <= TOKEN_BYTES_MAX && !token.contains(char::is_control);
-    if !(1..=TOKENS_MAX).contains(&tokens.len()) || !tokens.iter().all(is_token) {
-        let allowed = format!("it must have 1 to {TOKENS_MAX} lines of text, each of at most {TOKEN_BYTES_MAX} bytes");
-        let kind = if tokens.is_empty() { io::ErrorKind::UnexpectedEof } else { io::ErrorKind::InvalidData };
-        return Err(io::Error::new(kind, allowed));
-    }
-    // A comment or the first line of a key can be guessed, and would be accepted as a token.
-    if tokens.len() > 1 && tokens.iter().any(|token| token.starts_with("-----BEGIN") || token.starts_with('#')) {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "each line is a token: it must have no comment and no PEM",
-        ));
-    }
-    Ok(tokens)
 }
 
 impl PartialEq for Secret {

@@ -1,8 +1,10 @@
 //! Reads the configuration, and the files that it names.
 
+mod concerns;
 mod renewed;
 mod watched;
 
+pub use concerns::{SUSPECT_TOKEN_LINES, UNUSABLE_CREDENTIALS};
 pub use renewed::Renewed;
 pub use watched::Watched;
 

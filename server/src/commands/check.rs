@@ -81,6 +81,7 @@ async fn check(client: &Client, printer: &Printer, arguments: &Check) -> Result<
     let nodes: Answer<Vec<FullNode>> = decode(&client.get("nodes").await?)?;
     let sidecars = nodes.data.iter().filter(|node| node.version.is_some() && node.programs.is_none());
     checks.extend(digests(&Vec::from_iter(sidecars.map(|node| (node.node.storage.as_str(), node.has_digest)))));
+    checks.extend(credentials(&state.data));
     checks.push(records);
     let mut unread: Vec<&str> = state.data.unread.iter().map(String::as_str).collect();
     // Supervisors up to 0.1.5 name no unread parts.
@@ -187,6 +188,21 @@ fn redundancy(counts: Option<&AvailabilityCounts>) -> Finding {
         Some(many) => format!("{} under-replicated", count(many, "repository is", "repositories are")),
     };
     Finding { what: "redundancy", ok: lacking.unwrap_or(0) == 0, unknown: lacking.is_none(), detail }
+}
+
+/// Suspect lines are only advice, because the cluster may work with them.
+fn credentials(overview: &FullOverview) -> impl Iterator<Item = Finding> {
+    let unusable = overview.unusable_credentials.iter().map(|why| Finding {
+        what: "credentials",
+        ok: false,
+        unknown: false,
+        detail: format!("the next start fails on {why}"),
+    });
+    unusable.chain(overview.suspect_token_lines.iter().map(|line| warning("token file", line)))
+}
+
+fn warning(what: &'static str, text: &str) -> Finding {
+    Finding { what, ok: true, unknown: true, detail: format!("warning: {text}") }
 }
 
 /// Only advice, because digests are optional. Takes whether the service of each sidecar has them.

@@ -58,6 +58,7 @@ pub(crate) fn start(format: LogFormat, service: &'static str) -> Log {
     tracing_subscriber::registry().with(layer.with_filter(filter)).init();
     // The usual hook would wait for the reader.
     panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
+    quorate::config::log_suspect_token_lines();
     Log { lines, writer, spans: otlp::start(service) }
 }
 

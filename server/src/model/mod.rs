@@ -285,6 +285,12 @@ pub struct FullOverview {
     /// The parts that have not been read lately, and may hide problems: `repositories`, `history`, `placement`, `recovery`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
+    /// Changed credential files that would stop the next start, of the supervisor that responded and of sidecars. At most 20.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unusable_credentials: Vec<String>,
+    /// The lines of their token files that probably do not mean what they say, without their text. At most 20.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspect_token_lines: Vec<String>,
 }
 
 impl FullOverview {

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use quorate::{
     ClusterStatus, Supervisor, UnrecoveredSearch,
     actors::BulkFailoverProgress,
+    config::{SUSPECT_TOKEN_LINES, UNUSABLE_CREDENTIALS},
     placement::PlacementReport,
     rules::{
         health::{Verdict, consensus::Consensus},
@@ -253,6 +254,8 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             labels: self.supervisor.labels(),
             sidecars: self.supervisor.sidecar_reports(),
             sidecar_details: self.supervisor.sidecar_details(),
+            unusable_credentials: UNUSABLE_CREDENTIALS.list(),
+            suspect_token_lines: SUSPECT_TOKEN_LINES.list(),
             unrecovered: self.unrecovered.timed().map(|read| read.value).unwrap_or_default(),
             placement: self.placement.timed().and_then(|read| read.value),
             placement_age: self.placement.age(),

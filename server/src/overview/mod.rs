@@ -1,6 +1,7 @@
 //! Turns the facts of a cluster into the answers of the API. No input, no output, no clock.
 
 mod copies;
+mod credentials;
 mod load;
 mod nodes;
 pub(crate) mod placement;
@@ -115,6 +116,8 @@ impl Built {
             write_quorum: self.data.write_quorum.clone(),
             placement,
             unread: self.data.unread.clone(),
+            unusable_credentials: self.data.unusable_credentials.clone(),
+            suspect_token_lines: self.data.suspect_token_lines.clone(),
         }
     }
 
@@ -172,6 +175,8 @@ pub(crate) fn build(facts: &Facts) -> Built {
         write_quorum: facts.cluster.as_ref().map(|cluster| AssumedQuorum::of(&cluster.value.demands)),
         placement,
         unread: facts.unread.iter().map(ToString::to_string).collect(),
+        unusable_credentials: credentials::unusable(facts),
+        suspect_token_lines: credentials::suspect_lines(facts),
     };
     let (from, complete_until) = (facts.name.clone(), facts.complete_until);
     Built { data, from, source, age, complete_until, what_if, counted, labels, sidecars: facts.sidecar_details.clone() }

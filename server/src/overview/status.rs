@@ -1,7 +1,7 @@
 //! Whether users are affected, by what, and what to do next.
 
 use super::{
-    copies, load, placement,
+    copies, credentials, load, placement,
     problem::{LISTED_MAX, problem},
     programs, repositories, sidecars, stalls,
 };
@@ -49,6 +49,7 @@ pub(super) fn status(
     problems.extend(stalls::slow_problems(facts));
     problems.extend(stalls::slow_moves(facts).map(|found| dated(found, facts.placement_age)));
     problems.extend(of_supervisors(supervisors));
+    problems.extend(credentials::problems(facts));
     problems.extend(moves.into_iter().flat_map(placement::problems).map(|found| dated(found, facts.placement_age)));
     problems.extend(unread(facts));
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));

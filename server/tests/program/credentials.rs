@@ -243,6 +243,41 @@ fn the_printed_commands_start_a_cluster_whose_credentials_rotate_without_a_faile
 }
 
 #[test]
+fn credentials_that_would_stop_the_next_start_and_suspect_tokens_are_reported() {
+    let site = Site::new();
+    let write = |name: &str, text: &str| fs::write(site.path(name), text).unwrap();
+    write("of-s1", "hunter2\nold:\n");
+    write("of-g1", "hunter2\n\"hunter3\"\n");
+    let address = site.address("g1");
+    let service = site.address("service");
+    let sidecar = format!(
+        "quorate sidecar --name=g1 --listen={address} --data=quorate --node-token-file=of-g1 --service=tcp://{service} \
+         -- quorate storage --plain --name=any --listen={service} --data=."
+    );
+    site.start("g1", &mut site.command(&sidecar));
+    site.configure_with(
+        "s1",
+        None,
+        &site.virtual_storage("default", &["g1"]).replace(" }", ", token_file = 'of-s1' }"),
+    );
+    site.supervisor("s1");
+
+    site.until_says("s1", "check", "g1: of-g1: line 2: its quotes are part of the token");
+    site.until_says("s1", "check", "of-s1: line 2 is a label");
+    assert!(site.log("g1").contains("its quotes") && site.log("s1").contains("is a label"));
+    until("they are only advice", || site.ask("s1", "check").0 == 0);
+
+    for (process, file) in [("s1", "of-s1"), ("g1", "of-g1")] {
+        write(file, "# hunter4\nhunter2\n");
+        site.until_says("s1", "status", &format!("the next start fails on {process}: "));
+        let (code, said) = site.ask("s1", "check");
+        assert!(code == 1 && said.contains(file) && !(said + &site.log(process)).contains("hunter"));
+        write(file, "hunter2\n");
+        until("the report ends", || site.ask("s1", "check").0 == 0);
+    }
+}
+
+#[test]
 fn each_machine_gets_only_its_own_secrets_and_a_valid_configuration() {
     let root = tempfile::tempdir().unwrap();
     let path = |name: &str| root.path().join(name).display().to_string();

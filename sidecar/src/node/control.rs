@@ -5,6 +5,7 @@ use crate::{driver::error::Error, protocol::blame::Failure, reports::checks::Che
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate::{
+    config::{SUSPECT_TOKEN_LINES, UNUSABLE_CREDENTIALS},
     rules::sidecar::{
         Check, Command, Condition, FromSidecar, Hello, Order, Reply, Report, Request, RequestKind, Roster,
         SidecarMessage, SupervisorMessage, ToSidecar, Versions,
@@ -270,6 +271,8 @@ impl Session<'_> {
         details.runs_commands = node.engine.parts.service.snapshots.runs_commands();
         details.programs = node.front.as_ref().map(|front| front.report());
         details.certificate_expiry.clone_from(&node.certificate_expiry.borrow());
+        details.unusable_credentials = UNUSABLE_CREDENTIALS.list();
+        details.suspect_token_lines = SUSPECT_TOKEN_LINES.list();
         let (mut findings, totals) = node.engine.findings();
         // The engine's only method is then the cut, and naming it would blame the program.
         for finding in findings.iter_mut().filter(|_| node.front.is_some()) {

@@ -166,6 +166,14 @@ pub struct Details {
     pub programs: Option<Programs>,
     /// When its certificates expire, in Unix seconds, by the flag that names the file.
     pub certificate_expiry: std::collections::BTreeMap<String, u64>,
+    /// Its credential files that have changed and cannot be used, each with the reason.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unusable_credentials: Vec<String>,
+    /// The lines of its token files that probably do not mean what they say.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub suspect_token_lines: Vec<String>,
     /// Its replicas that are in doubt.
     pub doubts: Doubts,
     /// The size of the entries in its log.
@@ -207,6 +215,8 @@ impl Default for Details {
             accepts_loss: false,
             programs: None,
             certificate_expiry: [].into(),
+            unusable_credentials: Vec::new(),
+            suspect_token_lines: Vec::new(),
             doubts: Doubts::default(),
             log_bytes: None,
             log_limit_bytes: None,

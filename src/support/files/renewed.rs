@@ -1,5 +1,6 @@
 //! Files that are read again when they have changed.
 
+use super::concerns::{OwnConcerns, UNUSABLE_CREDENTIALS};
 use std::{
     fmt::{self, Display},
     fs,
@@ -17,14 +18,14 @@ pub struct Renewed<T> {
     files: Vec<PathBuf>,
     make: Box<dyn Fn() -> Result<T, String> + Send + Sync>,
     current: Mutex<Current<T>>,
+    /// Why the present files cannot be used.
+    failure: OwnConcerns,
 }
 
 struct Current<T> {
     value: T,
     /// The files from which the value was made.
     made_from: Vec<Option<Stamp>>,
-    /// Whether later files could not be used, which was logged.
-    has_failed: bool,
 }
 
 /// One version of a regular file.
@@ -62,8 +63,9 @@ impl<T: Clone> Renewed<T> {
         let files: Vec<PathBuf> = files.into_iter().collect();
         // Read first, so that a change in between is noticed later.
         let made_from = stamps(&files);
-        let current = Mutex::new(Current { value: make()?, made_from, has_failed: false });
-        Ok(Self { files, make: Box::new(move || make().map_err(|error| error.to_string())), current })
+        let current = Mutex::new(Current { value: make()?, made_from });
+        let make = Box::new(move || make().map_err(|error| error.to_string()));
+        Ok(Self { files, make, current, failure: UNUSABLE_CREDENTIALS.register() })
     }
 
     /// Returns the value of the current files. While they cannot be used, perhaps because only one of two is written yet, the
@@ -101,16 +103,18 @@ impl<T: Clone> Renewed<T> {
 
     fn renew(&self, current: &mut Current<T>, stamps: Vec<Option<Stamp>>) -> T {
         if stamps == current.made_from {
-            current.has_failed = false;
+            self.failure.replace(&[]);
             return current.value.clone();
         }
         match (self.make)() {
             Ok(value) => {
                 tracing::info!(files = ?self.files, "renewed credentials are used from now on");
-                *current = Current { value, made_from: stamps, has_failed: false };
+                *current = Current { value, made_from: stamps };
+                self.failure.replace(&[]);
             }
             Err(error) => {
-                if !std::mem::replace(&mut current.has_failed, true) {
+                let files = Vec::from_iter(self.files.iter().map(|file| file.display().to_string())).join(", ");
+                if self.failure.replace(&[format!("{files}: {error}")]) {
                     tracing::warn!(files = ?self.files, %error, "changed credentials cannot be used; the last good ones stay");
                 }
             }
@@ -203,9 +207,13 @@ mod tests {
         assert_eq!(pair.get(), "a");
         write(&one, "b");
         assert_eq!((pair.get(), pair.get()), ("a".to_owned(), "a".to_owned()), "only one of two is written");
+        let is_reported = || UNUSABLE_CREDENTIALS.list().iter().any(|text| text.contains(one.to_str().unwrap()));
+        assert!(is_reported());
         write(&two, "b");
-        assert_eq!(pair.get(), "b");
+        assert_eq!((pair.get().as_str(), is_reported()), ("b", false));
         fs::remove_file(&one).unwrap();
-        assert_eq!(pair.get(), "b");
+        assert_eq!((pair.get().as_str(), is_reported()), ("b", true));
+        drop(pair);
+        assert!(!is_reported());
     }
 }

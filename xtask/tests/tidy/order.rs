@@ -76,7 +76,7 @@ const ORDERS: &[(&str, &[&str])] = &[
     ),
     (
         "server/src/overview/",
-        &["status", "copies placement repositories", "load nodes programs sidecars stalls", "problem"],
+        &["status", "copies placement repositories", "credentials load nodes programs sidecars stalls", "problem"],
     ),
 ];
 
