@@ -182,6 +182,11 @@ fn takeovers(facts: &ElectionFacts, replicas: &[Replica], paused: bool) -> Vec<S
     [switchover].into_iter().chain(paused.then(|| "Or for all repositories: quorate resume".to_owned())).collect()
 }
 
+/// The advice for a node that may well be running.
+fn no_verdict(storage: &str) -> String {
+    format!("{storage} has no verdict, because supervisors are missing or disagree: quorate supervisors")
+}
+
 /// How an under-replicated repository gets the copies that it lacks.
 fn missing_copies(
     state: &RepositoryState,
@@ -209,7 +214,8 @@ fn missing_copies(
             (_, Some(Verdict::Healthy)) => {
                 format!("{storage} waits for a catch-up: quorate repo outdated --node {node}")
             }
-            (_, Some(_)) => format!("Start {storage}."),
+            (_, Some(Verdict::Undecided)) => no_verdict(storage.as_str()),
+            (_, Some(Verdict::Unhealthy)) => format!("Start {storage}."),
         })
     };
     let mut fixes: Vec<String> = roles.iter().filter_map(fix).collect();
@@ -234,6 +240,8 @@ fn recoveries(facts: &ElectionFacts, replicas: &[Replica], are_sidecars: bool) -
         let storage = &replica.storage;
         if replica.refusal.as_deref() == Some(REMOVED) {
             format!("{storage} has all writes, but is not configured: add it to the configurations again.")
+        } else if replica.verdict == verdict(Verdict::Undecided) {
+            no_verdict(storage)
         } else {
             format!("Start {storage}, which has all writes.")
         }

@@ -54,6 +54,8 @@ pub struct Facts {
     pub nodes: Vec<NodeFacts>,
     /// Votes and settings, as last read from the database.
     pub cluster: Option<Timed<ClusterStatus>>,
+    /// The supervisors that this one has seen leave, the latest first.
+    pub departed: Vec<String>,
     /// The settings of the cluster.
     pub settings: Option<Settings>,
     /// All repositories; `None` until they have been counted.

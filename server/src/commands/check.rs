@@ -133,10 +133,8 @@ fn rows(of: &[Finding]) -> Rows {
     Rows { header: vec!["CHECK", "RESULT", "DETAIL"], rows: of.iter().map(row).collect() }
 }
 
-fn of_cluster(
-    FullOverview { overview: all, outdated_database_servers, vacuum_blocker, availability, .. }: &FullOverview,
-    backup: Finding,
-) -> Vec<Finding> {
+fn of_cluster(full: &FullOverview, backup: Finding) -> Vec<Finding> {
+    let FullOverview { overview: all, outdated_database_servers, vacuum_blocker, availability, .. } = full;
     let named =
         |names: Vec<&str>, good: String| if names.is_empty() { (true, good) } else { (false, names.join(", ")) };
     let check = |what, (ok, detail): (bool, String)| Finding { what, ok, unknown: false, detail };
@@ -170,7 +168,7 @@ fn of_cluster(
         backup,
         check("nodes", named(down, healthy)),
         check("votes", named(disputed.map(|node| node.storage.as_str()).collect(), "supervisors agree".to_owned())),
-        check("supervisors", named(silent.collect(), "all vote".to_owned())),
+        check("supervisors", named(silent.chain(full.missing_supervisors.as_deref()).collect(), "all vote".to_owned())),
         check("configurations", named(differing.collect(), "all supervisors probe the same nodes".to_owned())),
         check("versions", (versions.len() <= 1, versions.into_iter().collect::<Vec<_>>().join(", "))),
         check("automatic failover", failover(&all.status)),

@@ -122,7 +122,7 @@ pub struct Status {
     pub nodes: usize,
     /// Number of supervisors whose votes count.
     pub supervisors_voting: usize,
-    /// Number of registered supervisors.
+    /// Number of registered supervisors, and at least `consensus.expected_supervisors`.
     pub supervisors: usize,
     /// Duration of the last read of the database; `null` if it failed.
     pub database_ms: Option<u64>,
@@ -285,6 +285,9 @@ pub struct FullOverview {
     /// The parts that have not been read lately, and may hide problems: `repositories`, `history`, `placement`, `recovery`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
+    /// A sentence about the expected supervisors that are not registered; absent: there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_supervisors: Option<String>,
     /// Changed credential files that would stop the next start, of the supervisor that responded and of sidecars. At most 20.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unusable_credentials: Vec<String>,

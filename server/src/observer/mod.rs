@@ -3,6 +3,7 @@
 //! One task reads, and every request is answered from its last result. So the load on the supervisor and on the database
 //! does not depend on the number of requests. It has a thread of its own, with a lower priority than the supervisor's.
 
+mod departures;
 mod reader;
 mod repeated;
 

@@ -1,5 +1,6 @@
 //! Reads the facts: from memory each time, from the database as often as they can change.
 
+use super::departures::Departures;
 use super::repeated::{OF_A_LONG_READ, OF_A_SHORT_READ, RepeatedRead, STALE};
 use crate::facts::{CompleteUntil, DAY, Facts, NodeFacts, Timed, outdated_servers, vacuum_blocker};
 use crate::overview::programs;
@@ -90,6 +91,7 @@ pub(super) struct Reader<C> {
     placement: RepeatedRead<Option<Arc<PlacementReport>>>,
     /// The verdicts, and when they changed.
     verdicts: BTreeMap<NodeId, (Verdict, Option<Instant>)>,
+    departures: Departures,
     /// When a verdict or something else last changed.
     changed: Arc<watch::Sender<Changed>>,
     router: WatchedRouter,
@@ -114,6 +116,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             runs: Vec::new(),
             placement,
             verdicts,
+            departures: Departures::default(),
             changed,
             router,
         }
@@ -234,6 +237,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
                 votes,
                 all: votes.min(changes).min(self.placement.began().unwrap_or(votes)),
             }),
+            departed: cluster.as_ref().map(|read| self.departures.observe(&read.value.0)).unwrap_or_default(),
             cluster: cluster.map(|Timed { value: (value, _), age }| Timed { value, age }),
             settings: Some(self.supervisor.settings()),
             states: self.states.timed(),

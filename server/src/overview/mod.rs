@@ -116,6 +116,7 @@ impl Built {
             write_quorum: self.data.write_quorum.clone(),
             placement,
             unread: self.data.unread.clone(),
+            missing_supervisors: self.data.missing_supervisors.clone(),
             unusable_credentials: self.data.unusable_credentials.clone(),
             suspect_token_lines: self.data.suspect_token_lines.clone(),
         }
@@ -175,6 +176,7 @@ pub(crate) fn build(facts: &Facts) -> Built {
         write_quorum: facts.cluster.as_ref().map(|cluster| AssumedQuorum::of(&cluster.value.demands)),
         placement,
         unread: facts.unread.iter().map(ToString::to_string).collect(),
+        missing_supervisors: status::missing_supervisors(facts),
         unusable_credentials: credentials::unusable(facts),
         suspect_token_lines: credentials::suspect_lines(facts),
     };

@@ -49,6 +49,8 @@ pub(super) fn status(
     problems.extend(stalls::slow_problems(facts));
     problems.extend(stalls::slow_moves(facts).map(|found| dated(found, facts.placement_age)));
     problems.extend(of_supervisors(supervisors));
+    problems
+        .extend(missing_supervisors(facts).map(|text| problem(Level::Warning, text, "quorate supervisors".to_owned())));
     problems.extend(credentials::problems(facts));
     problems.extend(moves.into_iter().flat_map(placement::problems).map(|found| dated(found, facts.placement_age)));
     problems.extend(unread(facts));
@@ -64,7 +66,7 @@ pub(super) fn status(
         nodes_healthy: healthy.len(),
         nodes: facts.nodes.len(),
         supervisors_voting: supervisors.iter().filter(|one| one.state == SupervisorState::Voting).count(),
-        supervisors: supervisors.len(),
+        supervisors: supervisors.len().max(expected_supervisors(facts)),
         database_ms: facts.database_latency.map(millis),
         failover,
         repositories,
@@ -225,6 +227,21 @@ fn of_node(facts: &Facts, of: &NodeFacts) -> Problem {
     let storage = of.node.storage.as_str();
     let text = format!("{storage} {state}{since}{said}.");
     problem(Level::Warning, text, format!("quorate node {}", quoted(storage)))
+}
+
+fn expected_supervisors(facts: &Facts) -> usize {
+    facts.settings.as_ref().and_then(|settings| settings.expected_supervisors).unwrap_or(0) as usize
+}
+
+/// As in `1 of 3 expected supervisors is not running: s3 has stopped.`
+pub(super) fn missing_supervisors(facts: &Facts) -> Option<String> {
+    let expected = expected_supervisors(facts);
+    let missing =
+        expected.checked_sub(facts.cluster.as_ref()?.value.supervisors.len()).filter(|missing| *missing > 0)?;
+    let stopped = facts.departed.iter().take(missing).map(|name| format!("{name} has stopped"));
+    let stopped = stopped.reduce(|first, next| format!("{first}, {next}")).map(|all| format!(": {all}"));
+    let is = if missing == 1 { "is" } else { "are" };
+    Some(format!("{missing} of {expected} expected supervisors {is} not running{}.", stopped.unwrap_or_default()))
 }
 
 fn of_supervisors(supervisors: &[Supervisor]) -> Vec<Problem> {

@@ -22,6 +22,7 @@ mod sidecars;
 mod spans;
 mod stored;
 mod story;
+mod supervisors;
 mod surroundings;
 mod tenants;
 mod tutorial;
