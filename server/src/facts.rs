@@ -2,11 +2,12 @@
 
 use crate::words::{duration, millis, number};
 use quorate::{
-    ClusterStatus,
+    ClusterStatus, Config,
     messages::health::NodeHealth,
     placement::PlacementReport,
     replication::ReplicationProgress,
     rules::{
+        address::{AddressParts, NodeAddress},
         epoch::forgotten::DatabaseComparison,
         health::Verdict,
         ids::NodeId,
@@ -18,7 +19,11 @@ use quorate::{
     store::{Operation, UnfinishedCopy, VacuumBlocker},
 };
 use quorate_router::RouterStatus;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Time covered by the list of changes.
@@ -68,6 +73,8 @@ pub struct Facts {
     pub operations: Vec<Operation>,
     /// The last error of the database; `None` while it answers.
     pub database_error: Option<String>,
+    /// The nodes whose machines also run the database.
+    pub beside_database: BTreeSet<NodeId>,
     /// Database servers that accept writes although they are out of date, each with the reason.
     pub outdated_servers: Vec<String>,
     /// Duration of the last read.
@@ -133,6 +140,17 @@ pub(crate) fn vacuum_blocker(of: &VacuumBlocker) -> String {
         None => format!("since {} transactions", number(of.transactions)),
     };
     format!("{} has been open {since}", of.description)
+}
+
+/// The nodes whose address has the host of a database server.
+pub(crate) fn beside_database(config: &Config) -> BTreeSet<NodeId> {
+    let is_beside = |address: &str| match NodeAddress::new(address).as_ref().map(NodeAddress::place) {
+        Ok(AddressParts::Tcp { host, .. } | AddressParts::Tls { host, .. } | AddressParts::Dns { host, .. }) => {
+            config.database.url.names_host(host)
+        }
+        _ => false,
+    };
+    config.nodes().filter(|(_, node)| is_beside(&node.address)).map(|(node, _)| node).collect()
 }
 
 /// As in `10.0.0.1:5432: it is still on timeline 1, …`.

@@ -155,6 +155,15 @@ pub fn long_flags<'a>(methods: impl IntoIterator<Item = &'a String>) -> String {
     )
 }
 
+/// The warning for nodes, or hosts, whose machines also run the database.
+#[must_use]
+pub fn beside_database(nodes: &str) -> String {
+    format!(
+        "the database runs on the machine of {nodes}. If such a machine is lost, writes stop until the database is back or has \
+         failed over, also where that node is no primary. Give the database a machine of its own"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use super::{Problem, Secret, database_tls::TlsKeys, read_text_file};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use std::{borrow::Cow, fmt, path::Path, path::PathBuf};
+use std::{borrow::Cow, fmt, net::IpAddr, path::Path, path::PathBuf};
 
 /// The database that all supervisors of a cluster share.
 #[derive(Debug, Clone, PartialEq)]
@@ -70,6 +70,24 @@ impl DatabaseUrl {
         let mut pairs = parameters(&self.url)?.split('&').filter_map(|pair| pair.split_once('='));
         let (_, path) = pairs.find(|(name, _)| *name == parameter)?;
         Some(percent_encoding::percent_decode_str(path).decode_utf8().ok()?.as_ref().into())
+    }
+    /// Whether PostgreSQL runs on this host, by the names in the address. Loopback does not count: there all processes share a machine.
+    #[doc(hidden)] // For the daemon.
+    #[must_use]
+    pub fn names_host(&self, host: &str) -> bool {
+        let normal = |host: &str| host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+        let host = normal(host);
+        if !self.is_postgres() || host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
+            return false;
+        }
+
+        let rest = self.url.split_once('@').or_else(|| self.url.split_once("://")).map_or("", |(_, rest)| rest);
+        let listed = rest.split(['/', '?']).next().unwrap_or_default().split(',');
+        let listed = listed
+            .map(|server| server.rsplit_once(':').filter(|_| !server.ends_with(']')).map_or(server, |(host, _)| host));
+        let pairs = parameters(&self.url).unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
+        let named = pairs.filter(|(key, _)| ["host", "hostaddr"].contains(key)).flat_map(|(_, hosts)| hosts.split(','));
+        listed.chain(named).any(|server| normal(server) == host)
     }
     pub(super) fn is_postgres(&self) -> bool {
         ["postgres", "postgresql"].contains(&self.scheme())
@@ -260,4 +278,20 @@ fn host_and_port(host: &str, port: Option<u32>) -> String {
 fn escaped(text: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(text, RESERVED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hosts_of_an_address_are_found_in_each_spelling() {
+        let url = DatabaseUrl::new("postgres://a:b@DB1.example.:5432,10.0.0.2,[2001:db8::1],127.0.0.1/c?host=db4");
+        for host in ["db1.example", "10.0.0.2", "2001:db8::1", "[2001:db8::1]", "db4"] {
+            assert!(url.names_host(host), "{host}");
+        }
+        for host in ["a", "b", "c", "10.0.0.20", "127.0.0.1"] {
+            assert!(!url.names_host(host), "{host}");
+        }
+    }
 }

@@ -12,7 +12,7 @@ use quorate_server::{
         Answer, AvailabilityCounts, Completeness, FullNode, FullOverview, LastBackup, Level, Placement, Status,
         SupervisorState, Verdict,
     },
-    words::{count, duration, millis, parse_duration},
+    words::{beside_database, count, duration, millis, parse_duration},
 };
 use serde::Serialize;
 use std::{path::PathBuf, time::Duration};
@@ -82,6 +82,8 @@ async fn check(client: &Client, printer: &Printer, arguments: &Check) -> Result<
     let sidecars = nodes.data.iter().filter(|node| node.version.is_some() && node.programs.is_none());
     checks.extend(digests(&Vec::from_iter(sidecars.map(|node| (node.node.storage.as_str(), node.has_digest)))));
     checks.extend(credentials(&state.data));
+    let beside = Some(&state.data.nodes_beside_database).filter(|nodes| !nodes.is_empty());
+    checks.extend(beside.map(|nodes| warning("database host", &beside_database(&named(nodes)))));
     checks.push(records);
     let mut unread: Vec<&str> = state.data.unread.iter().map(String::as_str).collect();
     // Supervisors up to 0.1.5 name no unread parts.

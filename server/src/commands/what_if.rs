@@ -6,7 +6,10 @@ use crate::cli::{
     print::{Printer, Rows},
 };
 use hyper::body::Bytes;
-use quorate_server::model::{Answer, FullWhatIf};
+use quorate_server::{
+    model::{Answer, FullWhatIf},
+    words::beside_database,
+};
 
 /// What would happen if a node went down. Changes nothing
 #[derive(Debug, clap::Args)]
@@ -56,5 +59,10 @@ fn print(answer: &Bytes, printer: &Printer) -> Result<Exit, Trouble> {
     let rows = |answer: &Answer<Vec<FullWhatIf>>| Rows { header, rows: answer.data.iter().map(row).collect() };
     let none = || "No node is healthy, so no other one can fail.\n".to_owned();
     let answer = printer.answer(answer, rows, |_, table| if table.is_empty() { none() } else { table })?;
+    let beside = answer.data.iter().filter(|one| one.is_beside_database).map(|one| one.what_if.storage.as_str());
+    let beside = beside.collect::<Vec<_>>().join(" ");
+    if !beside.is_empty() {
+        printer.for_people(&format!("\nWarning: {}.\n", beside_database(&beside)))?;
+    }
     Ok(Exit::well_if(answer.data.iter().all(|one| one.what_if.unavailable == 0)))
 }

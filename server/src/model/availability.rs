@@ -158,4 +158,7 @@ pub struct FullWhatIf {
     /// Number of repositories that would become under-replicated. Not in the overview.
     #[serde(default)]
     pub under_replicated: u64,
+    /// Whether the machine also runs the database. The numbers assume that the database stays up. Not in the overview.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_beside_database: bool,
 }

@@ -285,6 +285,9 @@ pub struct FullOverview {
     /// The parts that have not been read lately, and may hide problems: `repositories`, `history`, `placement`, `recovery`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<String>,
+    /// The nodes whose machines also run the database, by the hosts in their addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes_beside_database: Vec<String>,
     /// A sentence about the expected supervisors that are not registered; absent: there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_supervisors: Option<String>,

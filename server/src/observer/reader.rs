@@ -2,7 +2,7 @@
 
 use super::departures::Departures;
 use super::repeated::{OF_A_LONG_READ, OF_A_SHORT_READ, RepeatedRead, STALE};
-use crate::facts::{CompleteUntil, DAY, Facts, NodeFacts, Timed, outdated_servers, vacuum_blocker};
+use crate::facts::{CompleteUntil, DAY, Facts, NodeFacts, Timed, beside_database, outdated_servers, vacuum_blocker};
 use crate::overview::programs;
 use crate::overview::stalls;
 use futures_util::future::join_all;
@@ -246,6 +246,7 @@ impl<C: Clone + Send + Sync + 'static> Reader<C> {
             vacuum_blocker: changes.as_ref().and_then(|read| read.value.vacuum_blocker.as_ref()).map(vacuum_blocker),
             changes: changes.map(|Timed { value, age }| Timed { value: value.primaries, age }),
             database_error,
+            beside_database: beside_database(&config),
             outdated_servers: outdated_servers(self.supervisor.outdated_database_servers()),
             database_latency,
             stale: self.supervisor.stale_database().map(|stale| stale.to_string()),

@@ -63,6 +63,7 @@ pub(crate) struct Built {
     /// What forecasts are made from; `None` until the repositories have been counted.
     counted: Option<(Conditions, Arc<Vec<StateCount>>)>,
     labels: ClusterLabels,
+    beside_database: BTreeSet<NodeId>,
     /// What the sidecars with a control stream say about themselves.
     pub(crate) sidecars: BTreeMap<NodeId, Details>,
 }
@@ -76,7 +77,8 @@ impl Built {
         let predict = |of: &&VirtualStorage| {
             let here: BTreeSet<NodeId> = failing.iter().filter(|node| node.virtual_storage == **of).cloned().collect();
             let names: Vec<&str> = here.iter().map(|node| node.storage.as_str()).collect();
-            what_if((*of).to_string(), names.join(" "), conditions.impact(&here, states))
+            let is_beside_database = !here.is_disjoint(&self.beside_database);
+            what_if((*of).to_string(), names.join(" "), conditions.impact(&here, states), is_beside_database)
         };
         Some(virtual_storages.iter().map(predict).collect())
     }
@@ -116,6 +118,7 @@ impl Built {
             write_quorum: self.data.write_quorum.clone(),
             placement,
             unread: self.data.unread.clone(),
+            nodes_beside_database: self.data.nodes_beside_database.clone(),
             missing_supervisors: self.data.missing_supervisors.clone(),
             unusable_credentials: self.data.unusable_credentials.clone(),
             suspect_token_lines: self.data.suspect_token_lines.clone(),
@@ -133,7 +136,8 @@ pub(crate) fn build(facts: &Facts) -> Built {
     let supervisors = supervisors(facts);
     let counted = conditions(facts).zip(facts.states.as_ref().map(|states| Arc::clone(&states.value)));
     let counts = counted.as_ref().map(|(conditions, states)| conditions.counts(states.iter()));
-    let what_if = counted.as_ref().map(|(conditions, states)| each_what_if(conditions, states)).unwrap_or_default();
+    let what_if =
+        counted.as_ref().map(|(conditions, states)| each_what_if(facts, conditions, states)).unwrap_or_default();
     let copies = facts.unfinished_copies.as_ref().map_or(&[][..], |read| &read.value);
     let placement = facts.placement.as_ref().map(|report| placement::placement(report, copies, &facts.sidecars));
     let status = status::status(facts, &healthy, &supervisors, counts.as_ref(), placement.as_ref());
@@ -176,12 +180,24 @@ pub(crate) fn build(facts: &Facts) -> Built {
         write_quorum: facts.cluster.as_ref().map(|cluster| AssumedQuorum::of(&cluster.value.demands)),
         placement,
         unread: facts.unread.iter().map(ToString::to_string).collect(),
+        nodes_beside_database: facts.beside_database.iter().map(|node| node.storage.to_string()).collect(),
         missing_supervisors: status::missing_supervisors(facts),
         unusable_credentials: credentials::unusable(facts),
         suspect_token_lines: credentials::suspect_lines(facts),
     };
     let (from, complete_until) = (facts.name.clone(), facts.complete_until);
-    Built { data, from, source, age, complete_until, what_if, counted, labels, sidecars: facts.sidecar_details.clone() }
+    Built {
+        data,
+        from,
+        source,
+        age,
+        complete_until,
+        what_if,
+        counted,
+        labels,
+        beside_database: facts.beside_database.clone(),
+        sidecars: facts.sidecar_details.clone(),
+    }
 }
 
 /// `None` until the write quorum has been read: counts without it would promise too much.
@@ -236,16 +252,18 @@ fn supervisors(facts: &Facts) -> Vec<Supervisor> {
     supervisors
 }
 
-fn what_if(virtual_storage: String, storage: String, impact: Impact) -> FullWhatIf {
+fn what_if(virtual_storage: String, storage: String, impact: Impact, is_beside_database: bool) -> FullWhatIf {
     let (unavailable, Impact { readable_only, under_replicated, primaries, moves, .. }) = (impact.affected(), impact);
     let moves = moves.into_iter().map(|(to, repositories)| Move { to: to.to_string(), repositories }).collect();
     let what_if = WhatIf { virtual_storage, storage, primaries, unavailable, moves };
-    FullWhatIf { what_if, readable_only, under_replicated }
+    FullWhatIf { what_if, readable_only, under_replicated, is_beside_database }
 }
 
-fn each_what_if(conditions: &Conditions, states: &[StateCount]) -> Vec<FullWhatIf> {
-    let shown =
-        |(node, impact): (NodeId, _)| what_if(node.virtual_storage.to_string(), node.storage.to_string(), impact);
+fn each_what_if(facts: &Facts, conditions: &Conditions, states: &[StateCount]) -> Vec<FullWhatIf> {
+    let shown = |(node, impact): (NodeId, _)| {
+        let is_beside_database = facts.beside_database.contains(&node);
+        what_if(node.virtual_storage.to_string(), node.storage.to_string(), impact, is_beside_database)
+    };
     let mut all: Vec<FullWhatIf> = conditions.impacts(states).into_iter().map(shown).collect();
     all.sort_by_key(|one| std::cmp::Reverse((one.what_if.unavailable, one.what_if.primaries)));
     all

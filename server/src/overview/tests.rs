@@ -242,3 +242,18 @@ fn the_status_says_what_is_saturated_and_what_causes_it() {
         assert!(status.problems.iter().any(|problem| problem.text.contains(text)), "{text}: {:?}", status.problems);
     }
 }
+
+#[test]
+fn a_node_on_the_machine_of_the_database_is_named_in_its_forecast() {
+    let config = quorate::Config::from_toml(
+        "database.url = 'postgres://q@db1.example,db2.example/q'
+         [[virtual_storage]]
+         name = 'default'
+         node = [{ storage = 'g2', address = 'tls://db2.example:2305' }, { storage = 'g3', address = 'tcp://g3.example:2305' }]",
+    );
+    let beside_database = crate::facts::beside_database(&config.unwrap());
+    let built = build(&Facts { beside_database, ..facts(vec![placement("g2", &["g2", "g3"], 5)]) });
+    assert_eq!(built.data.nodes_beside_database, ["g2"]);
+    let marked = built.what_if.iter().map(|one| (one.what_if.storage.as_str(), one.is_beside_database));
+    assert_eq!(BTreeSet::from_iter(marked), [("g2", true), ("g3", false)].into());
+}
