@@ -201,14 +201,15 @@ async fn serve(
     tls: Option<port::Acceptor>,
     shared: Shared,
     state: ProtocolState,
-    reconciles: bool,
+    is_first: bool,
 ) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let mut phases = shared.phases.clone();
     let service = Arc::new(Service::new(shared, state));
     let connections = GracefulShutdown::new();
-    if reconciles {
+    if is_first {
         service.protocols.library_writes.spawn_reconciler();
+        tokio::spawn(Arc::clone(&service.protocols.sidecar_routes).prefetch());
     }
     loop {
         let accepted = tokio::select! {

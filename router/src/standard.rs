@@ -24,7 +24,7 @@ use quorate::{
     },
     transport::grpc::{NodeChannel, metadata_budget},
 };
-use std::{future::poll_fn, pin::pin, time::Duration};
+use std::{future::poll_fn, pin::pin, sync::atomic::Ordering, time::Duration};
 use tokio::time::sleep;
 use tonic::{Code, Status, body::Body};
 use tonic_health::{ServingStatus, pb::health_server::HealthServer, server::HealthService};
@@ -43,6 +43,7 @@ impl OwnHealth {
         let (health, supervisor, mut phases) = (reporter.clone(), calls.supervisor.clone(), calls.phases.clone());
         let (stale_reads, mut reached) = (calls.options.stale_reads, supervisor.watch_healthy_nodes());
         let routes = std::sync::Arc::clone(&sidecar_routes.cache);
+        let waiting = std::sync::Arc::clone(&calls.waiting);
         tokio::spawn(async move {
             let (mut ended, mut reported) = (pin!(supervisor.until_ended()), ServingStatus::Serving);
             while *phases.borrow() == Phase::Runs {
@@ -51,6 +52,7 @@ impl OwnHealth {
                     || (stale_reads && supervisor.answers_from_memory())
                     || !routes.is_empty();
                 let can_serve = can_route && !reached.borrow_and_update().is_empty();
+                waiting.is_serving.store(can_serve, Ordering::Relaxed);
                 let status = if can_serve { ServingStatus::Serving } else { ServingStatus::NotServing };
                 if std::mem::replace(&mut reported, status) != status {
                     health.set_service_status("", status).await;
@@ -63,6 +65,7 @@ impl OwnHealth {
                     () = sleep(HEALTH_INTERVAL) => {}
                 }
             }
+            waiting.is_serving.store(false, Ordering::Relaxed);
             health.set_service_status("", ServingStatus::NotServing).await;
         });
         Self(HealthServer::new(HealthService::from_health_reporter(reporter)))

@@ -11,7 +11,10 @@ use quorate::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 use tokio::time::Instant;
@@ -50,6 +53,8 @@ pub struct Waiting {
     meter: Meter,
     created: Instant,
     pub(super) guesses: Guesses,
+    /// The result of the router's own health check.
+    pub(super) is_serving: AtomicBool,
 }
 
 #[derive(Default)]
@@ -68,7 +73,13 @@ struct Here {
 
 impl Waiting {
     pub(super) fn new(meter: Meter) -> Self {
-        Self { calls: Mutex::default(), meter, created: Instant::now(), guesses: Guesses::default() }
+        Self {
+            calls: Mutex::default(),
+            meter,
+            created: Instant::now(),
+            guesses: Guesses::default(),
+            is_serving: AtomicBool::new(false),
+        }
     }
 
     fn calls(&self) -> MutexGuard<'_, Calls> {
@@ -92,6 +103,11 @@ impl Waiting {
             guessed_writes: self.guesses.list(Traffic::Write),
             guesses_truncated: self.guesses.is_truncated(),
         }
+    }
+
+    /// Whether the router's own gRPC health check says SERVING.
+    pub fn is_serving(&self) -> bool {
+        self.is_serving.load(Ordering::Relaxed)
     }
 
     pub(super) fn try_spend_retry(&self) -> bool {

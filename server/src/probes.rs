@@ -1,5 +1,6 @@
 //! Probes for orchestrators and load balancers, and the metrics. They read memory only, and need no credentials.
 
+use crate::observer::WatchedRouter;
 use actix_web::{HttpRequest, HttpResponse, Route, guard, http::header, web};
 use quorate::{
     Supervisor,
@@ -21,6 +22,7 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Probed<C> {
     pub(crate) supervisor: Supervisor<C>,
     pub(crate) event_loop: EventLoop,
+    pub(crate) router: WatchedRouter,
     pub(crate) metrics: Option<Arc<Registry>>,
 }
 
@@ -58,6 +60,7 @@ pub(crate) fn routes<C: Clone + Send + Sync + 'static>(config: &mut web::Service
     config
         .route("/livez", route().to(live::<C>))
         .route("/readyz", route().to(ready::<C>))
+        .route("/router/health", route().to(router::<C>))
         .route("/nodes/{storage}/health", route().to(node::<C>))
         .route("/metrics", route().to(metrics::<C>));
 }
@@ -98,6 +101,15 @@ fn unready<C: Clone + Send + Sync + 'static>(supervisor: &Supervisor<C>) -> Opti
         Some("starting")
     } else {
         None
+    }
+}
+
+/// The router's own gRPC health check, for load balancers that only speak HTTP.
+async fn router<C: Clone + Send + Sync + 'static>(state: web::Data<Probed<C>>) -> HttpResponse {
+    match state.router.get().map(|router| router.is_serving()) {
+        Some(true) => word(true, "up"),
+        Some(false) => word(false, "down"),
+        None => HttpResponse::NotFound().body("no router"),
     }
 }
 

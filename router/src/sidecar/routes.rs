@@ -18,7 +18,7 @@ use quorate::{
         election::{Primary, Target},
         ids::{NodeId, RepositoryId},
         load::{Queue, Tenant},
-        sidecar::Route,
+        sidecar::{ProgramState, Route},
     },
     transport::Limiter,
 };
@@ -30,11 +30,13 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 /// How long a call waits for the database if there is a last route.
 const PATIENCE: Duration = Duration::from_millis(50);
+/// The pause between two renewals of the routes of programs. Most are answered from the supervisor's caches.
+const PREFETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of routes that are kept even if `feed.entries` is lower.
 const KEPT_MIN: usize = 100_000;
 
@@ -214,6 +216,30 @@ impl Routes {
                 Err(Failed { status: Status::unavailable(why), ..Failed::of(&error, &call.path) })
             }
             Err(error) => Err(self.calls.without_fit_primary(call, &error).await),
+        }
+    }
+
+    /// Keeps the routes of running programs, so that a router which has had no call for one can serve it without the database.
+    pub(crate) async fn prefetch(self: Arc<Self>) {
+        let supervisor = &self.calls.supervisor;
+        loop {
+            sleep(PREFETCH_INTERVAL).await;
+            if !supervisor.config().virtual_storages.iter().any(|of| supervisor.replicates_files(&of.name)) {
+                continue;
+            }
+            for (node, details) in supervisor.sidecar_details() {
+                let runs = details.programs.into_iter().flat_map(|programs| programs.runs);
+                for path in
+                    runs.filter(|run| run.state == ProgramState::Running).filter_map(|run| run.path.parse().ok())
+                {
+                    if supervisor.database_error().is_none() {
+                        // The last route stays, and a call would report the error.
+                        _ = Arc::clone(&self)
+                            .current_route(Target::Path(node.virtual_storage.clone(), path), false)
+                            .await;
+                    }
+                }
+            }
         }
     }
 

@@ -85,6 +85,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
         Probed {
             supervisor: self.supervisor.clone(),
             event_loop: self.event_loop.clone(),
+            router: self.observer.router.clone(),
             metrics: self.metrics.clone(),
         }
     }

@@ -17,7 +17,8 @@ use crate::{
 use actix_web::web::Bytes;
 use quorate::Supervisor;
 use quorate_router::{Waiting, background::Background};
-use reader::{Changed, Reader, WatchedRouter};
+pub(crate) use reader::WatchedRouter;
+use reader::{Changed, Reader};
 use std::{
     io,
     sync::{Arc, OnceLock},
@@ -138,7 +139,7 @@ pub(crate) struct Observer {
     pub(crate) streams: Arc<Semaphore>,
     /// Where the database is read.
     pub(crate) reads: Background,
-    router: WatchedRouter,
+    pub(crate) router: WatchedRouter,
 }
 
 impl Observer {

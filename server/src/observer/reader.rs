@@ -57,7 +57,7 @@ impl Changed {
 }
 
 /// The calls that wait in the router beside the supervisor, if there is one.
-pub(super) type WatchedRouter = Arc<OnceLock<Arc<Waiting>>>;
+pub(crate) type WatchedRouter = Arc<OnceLock<Arc<Waiting>>>;
 
 #[derive(Clone)]
 struct Changes {

@@ -1,5 +1,6 @@
 //! `quorate sidecar --files`, with the blob service of [`program`] as the unmodified program.
 
+mod database;
 mod images;
 mod mappings;
 mod operations;
