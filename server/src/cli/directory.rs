@@ -4,8 +4,10 @@ use super::backup::CHUNK;
 use aws_lc_rs::digest::{Context, SHA256};
 use hyper::body::Bytes;
 use quorate_files::symlink::stays_inside;
+use quorate_server::words::{count, size};
+use rustix::{fs::llistxattr, io::Errno};
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     fs,
     io::{self, BufWriter, Write},
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
@@ -25,6 +27,43 @@ pub(crate) struct Directory {
     root: PathBuf,
     /// By relative path, so each directory precedes its entries.
     entries: BTreeMap<PathBuf, Entry>,
+    summary: Summary,
+}
+
+/// What the operator is told before an import.
+#[derive(Debug, Default)]
+struct Summary {
+    files: u64,
+    bytes: u64,
+    directories: u64,
+    links: u64,
+    owners: BTreeSet<u32>,
+    /// The entries with extended attributes, among them ACLs and capabilities.
+    with_attributes: u64,
+    first_with_attributes: Option<PathBuf>,
+}
+
+impl Summary {
+    fn add(&mut self, path: &Path, metadata: &fs::Metadata) {
+        self.files += u64::from(metadata.is_file());
+        self.bytes += if metadata.is_file() { metadata.len() } else { 0 };
+        self.directories += u64::from(metadata.is_dir());
+        self.links += u64::from(metadata.is_symlink());
+        self.owners.insert(metadata.uid());
+        if has_attributes(path) {
+            self.with_attributes += 1;
+            self.first_with_attributes.get_or_insert_with(|| path.to_owned());
+        }
+    }
+}
+
+/// SELinux labels every file, and labels the new ones again.
+fn has_attributes(path: &Path) -> bool {
+    let mut names = [0_u8; 1_024];
+    match llistxattr(path, &mut names[..]) {
+        Ok(length) => names[..length].split(|byte| *byte == 0).any(|name| !matches!(name, b"" | b"security.selinux")),
+        Err(error) => error == Errno::RANGE,
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -96,6 +135,7 @@ impl Directory {
     /// Fails with the name of the first entry that a repository cannot have, or that cannot be read.
     pub(crate) fn check(root: &Path) -> io::Result<Self> {
         let mut entries = BTreeMap::new();
+        let mut summary = Summary::default();
         let mut unread = vec![PathBuf::new()];
         while let Some(parent) = unread.pop() {
             let directory = root.join(&parent);
@@ -103,6 +143,7 @@ impl Directory {
                 let name = parent.join(entry.map_err(at(&directory))?.file_name());
                 let path = root.join(&name);
                 let metadata = inspect(&path, &name).map_err(at(&path))?;
+                summary.add(&path, &metadata);
                 if metadata.is_dir() {
                     unread.push(name.clone());
                 }
@@ -113,7 +154,38 @@ impl Directory {
                 }
             }
         }
-        Ok(Self { root: root.to_owned(), entries })
+        Ok(Self { root: root.to_owned(), entries, summary })
+    }
+
+    /// What it holds, and warnings about what the repository will lack, a line each.
+    pub(crate) fn describe(&self) -> Vec<String> {
+        let Summary { files, bytes, directories, links, owners, with_attributes, first_with_attributes } =
+            &self.summary;
+        let mut lines = vec![format!(
+            "{} has {} ({}), {} and {}",
+            self.root.display(),
+            count(*files, "file", "files"),
+            size(*bytes),
+            count(*directories, "directory", "directories"),
+            count(*links, "symbolic link", "symbolic links"),
+        )];
+        if *files == 0 {
+            lines.push(
+                "warning: the program would start without data. Is this the right directory, and is it mounted?"
+                    .to_owned(),
+            );
+        }
+        if let Some(first) = first_with_attributes {
+            let entries = count(*with_attributes, "entry loses", "entries lose");
+            lines.push(format!("warning: {entries} extended attributes or ACLs, such as {}", first.display()));
+        }
+        if owners.len() > 1 {
+            lines.push(format!(
+                "warning: the entries have {} owners, and all will belong to the program's user",
+                owners.len()
+            ));
+        }
+        lines
     }
 
     /// Blocks. After an error the checksum is missing, so no supervisor takes the archive.
@@ -162,6 +234,22 @@ impl Write for Upload {
 mod tests {
     use super::*;
     use quorate_server::checksum::Checker;
+
+    #[test]
+    fn the_operator_learns_what_was_found_and_what_is_dropped() {
+        let root = tempfile::tempdir().unwrap();
+        let described = || Directory::check(root.path()).unwrap().describe().join("\n");
+        fs::create_dir(root.path().join("lost+found")).unwrap();
+        assert!(described().contains("would start without data"));
+
+        let file = root.path().join("wal");
+        fs::write(&file, "123").unwrap();
+        assert!(described().ends_with(&format!("has 1 file ({}), 1 directory and 0 symbolic links", size(3))));
+        rustix::fs::setxattr(&file, "user.origin", b"old", rustix::fs::XattrFlags::empty()).unwrap();
+        assert!(
+            described().ends_with(&format!("1 entry loses extended attributes or ACLs, such as {}", file.display()))
+        );
+    }
 
     #[test]
     fn a_directory_that_changes_during_the_upload_gets_no_checksum() {

@@ -5,6 +5,7 @@ use crate::cli::{
     change::{self, confirm},
     client::{Body, Client, query},
     directory::Directory,
+    print::note,
 };
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -56,6 +57,9 @@ impl Add {
 
     fn import(&self, root: &Path, cli: &Cli) -> Result<Exit, Trouble> {
         let directory = Directory::check(root).map_err(unusable)?;
+        for line in directory.describe() {
+            note(&line);
+        }
         let reason = self.how.reason.clone().unwrap_or_else(|| "import of a directory".to_owned());
         let wanted = query([
             ("virtual_storage", self.virtual_storage.clone()),

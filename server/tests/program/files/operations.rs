@@ -172,6 +172,7 @@ fn a_directory_is_imported_before_its_program_starts_and_replaces_nothing() {
         let (code, said) = files.site.ask("s1", &format!("{command} --dry-run"));
         assert!(code == 0 && said.contains("nothing was changed"), "{said}");
     }
+    assert!(files.site.ask("s1", &format!("{add} --dry-run")).1.contains("has 3 files"));
     files.site.change("s1", &add);
     files.until_well();
     files.put("sub/file", b", new").unwrap();
