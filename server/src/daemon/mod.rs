@@ -41,7 +41,7 @@ use std::{
 use tokio::{
     signal::unix::{self, SignalKind, signal},
     sync::oneshot,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 /// Maximum age of the repositories' counts in the metrics.
@@ -50,6 +50,8 @@ const COUNT_EVERY: Duration = Duration::from_secs(60);
 const READ_MAX: Duration = Duration::from_secs(60);
 /// Time in which calls through the router usually end.
 const SHORT_CALLS: Duration = Duration::from_millis(200);
+/// How long a start may keep systemd waiting.
+const BOOT_DELAY_MAX: Duration = Duration::from_secs(15);
 /// Maximum length of a problem in the status that systemd shows.
 const STATUS_MAX: usize = 1_000;
 
@@ -91,7 +93,10 @@ async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Re
         }
         is_cancelled = true;
     };
+    let watchdog = spawn(watchdog());
+    let releasing = spawn(release_boot());
     let started = Supervisor::start_until(cancelled, config, meter.clone(), |transport| transport).await;
+    releasing.abort();
     starting.end().await;
     let supervisor = match started {
         Ok(supervisor) => supervisor,
@@ -128,7 +133,7 @@ async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Re
     let beside = [
         spawn(count(supervisor.clone())),
         spawn(expiry::export(supervisor.clone(), Arc::clone(&settings), meter)),
-        spawn(watchdog()),
+        watchdog,
         spawn(log.report_dropped()),
         spawn(reload(hangup, supervisor.clone(), file.to_owned(), settings, certificate)),
     ];
@@ -163,6 +168,12 @@ async fn serve(file: &Path, config: Config, settings: Settings, log: &Log) -> Re
 /// Tells systemd. Fails only without systemd, where nothing has to be told.
 fn tell(state: &[NotifyState<'_>]) {
     let _ = notify(state);
+}
+
+/// Lets systemd go on after a while. The sidecar's unit and the end of a boot wait for this unit, and need no database.
+async fn release_boot() {
+    sleep(BOOT_DELAY_MAX).await;
+    tell(&[NotifyState::Ready, NotifyState::Status("starting: it waits for the database or the other supervisors")]);
 }
 
 /// Counts all repositories regularly. Scrapes never do, because it reads the whole table.

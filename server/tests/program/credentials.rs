@@ -2,7 +2,7 @@
 
 use quorate_blobs::proto::{Blob, blobs_client::BlobsClient};
 use quorate_test_postgres::server::Server;
-use quorate_test_rig::{Process, Site, binary, http, ports, run, until};
+use quorate_test_rig::{Process, Site, binary, http, output, ports, run, until};
 use rustix::process::Signal;
 use std::{
     collections::BTreeMap,
@@ -180,6 +180,16 @@ impl Machines {
         assert_eq!(script, "");
     }
 
+    /// By the printed commands.
+    fn add_host(&self) {
+        let [host] = ports::hosts();
+        let printed = self.sh(&format!("cp master/ca.* live; mkdir {host}; quorate init --out live --add-host {host}"));
+        let commands: Vec<_> = printed.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+        self.spawn(commands[0]);
+        self.sh(&format!("{} --yes", commands[1]));
+        self.until_shown("status", "nodes 4 of 4 healthy");
+    }
+
     /// The series of both expiry metrics.
     fn expiry(&self) -> BTreeMap<String, f64> {
         let page = self.probe(&self.hosts[0], "metrics");
@@ -234,6 +244,8 @@ fn the_printed_commands_start_a_cluster_whose_credentials_rotate_without_a_faile
     until("the metrics show the renewal", || {
         machines.expiry().iter().filter(|(series, time)| **time > expiry[*series]).count() == 11
     });
+
+    machines.add_host();
 
     machines.sh(&format!("cp original/hosts/{0}/token live/hosts/{0}", machines.hosts[0]));
     machines.until_shown("node g2", "`token` is missing or wrong");
@@ -307,6 +319,30 @@ fn each_machine_gets_only_its_own_secrets_and_a_valid_configuration() {
 
     let (code, _, errors) = run(&arguments);
     assert!(code == 2 && errors.contains("new or empty"), "{errors}");
+}
+
+#[test]
+fn init_warns_of_a_database_on_a_node_and_a_refused_change_leaves_its_files() {
+    let site = Site::new();
+    let init = |line: &str| site.ask("none", &format!("init {line}"));
+    let (code, said) = init("--systemd --hosts a.example, b.example --database postgres://q@b.example/q");
+    assert!(code == 0 && said.contains("the database runs on the machine of b.example."), "{said}");
+
+    let checksums =
+        || output(Command::new("sh").args(["-c", "find . -type f | sort | xargs cksum"]).current_dir(site.path(""))).1;
+    fs::copy(site.path("quorate-cluster/client/tls.key"), site.path("quorate-cluster/ca.key")).unwrap();
+    let before = checksums();
+    for (line, why) in [
+        ("--add-host B.example", "has its files already"),
+        ("--add-host 127.0.0.1", "or none"),
+        ("--add-host c.example", "the key is not that of the certificate"),
+        ("--renew", "the key is not that of the certificate"),
+        ("--renew --out elsewhere", "elsewhere/ca.pem"),
+    ] {
+        let (code, said) = init(line);
+        assert!(code == 2 && said.contains(why), "{line}: {said}");
+    }
+    assert_eq!(checksums(), before);
 }
 
 #[test]

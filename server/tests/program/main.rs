@@ -239,6 +239,21 @@ fn systemd_is_told_when_it_is_ready_and_when_it_stops() {
 }
 
 #[test]
+fn systemd_does_not_wait_for_a_database_that_is_down() {
+    let site = quorate_test_rig::Site::new();
+    let socket = UnixDatagram::bind(site.path("notify")).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+    let url = format!("postgres://q@{}/q", site.address("database"));
+    site.configure_with("s1", Some(&url), &format!("start_timeout = '1h'\n{}", site.virtual_storage("v", &["g1"])));
+    site.spawn("s1", site.serve_command(&site.file("s1")).env("NOTIFY_SOCKET", site.path("notify")));
+
+    let mut message = [0; 512];
+    let length = socket.recv(&mut message).unwrap();
+    let message = String::from_utf8_lossy(&message[..length]);
+    assert!(message.contains("READY=1") && message.contains("waits for the database"), "{message}");
+}
+
+#[test]
 fn a_silent_supervisor_is_named_and_the_next_one_answers() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let program = Program::start("", &[]);

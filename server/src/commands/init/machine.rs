@@ -1,69 +1,16 @@
 //! One machine of a new cluster: its configuration and its commands.
 
-use super::database::Database;
-use rustls::pki_types::DnsName;
-use std::{
-    fmt,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    str::FromStr,
-};
+use super::{database::Database, hosts::Host};
 use toml::Value;
 
-const SIDECAR_PORT: u16 = 2305;
+pub(super) const SIDECAR_PORT: u16 = 2305;
 pub(super) const API_PORT: u16 = 8470;
 const PROBES_PORT: u16 = 8471;
 pub(super) const ROUTER_PORT: u16 = 8480;
 const REPLICATION_FACTOR: usize = 3;
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Host {
-    Address(IpAddr),
-    Name(String),
-}
-
-impl FromStr for Host {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.parse::<IpAddr>() {
-            Ok(address) if !address.is_unspecified() && !address.is_multicast() => Ok(Self::Address(address)),
-            Err(_) if text.eq_ignore_ascii_case("localhost") => Ok(Self::Address(Ipv4Addr::LOCALHOST.into())),
-            Err(_) if DnsName::try_from(text).is_ok() => {
-                Ok(Self::Name(text.trim_end_matches('.').to_ascii_lowercase()))
-            }
-            _ => Err("it must be the DNS name or the IP address of one machine, without a port"),
-        }
-    }
-}
-
-impl fmt::Display for Host {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Address(address) => address.fmt(f),
-            Self::Name(name) => name.fmt(f),
-        }
-    }
-}
-
-impl Host {
-    pub(super) fn is_loopback(&self) -> bool {
-        matches!(self, Self::Address(address) if address.is_loopback())
-    }
-
-    pub(super) fn in_url(&self) -> String {
-        if matches!(self, Self::Address(IpAddr::V6(_))) { format!("[{self}]") } else { self.to_string() }
-    }
-
-    pub(super) fn fill(&self, template: &str) -> String {
-        template.replace("{host}", &self.in_url())
-    }
-
-    fn listen(&self, port: u16) -> SocketAddr {
-        match self {
-            Self::Address(address) => (*address, port).into(),
-            Self::Name(_) => (Ipv4Addr::UNSPECIFIED, port).into(),
-        }
-    }
+pub(super) fn sidecar_address(host: &Host) -> String {
+    format!("tls://{}:{SIDECAR_PORT}", host.in_url())
 }
 
 /// What the configurations of all supervisors share.
@@ -111,7 +58,7 @@ impl Machine<'_> {
         let mut nodes = Vec::new();
         for Machine { host, node, .. } in *machines {
             let Some(node) = node else { continue };
-            let address = format!("tls://{}:{SIDECAR_PORT}", host.in_url());
+            let address = sidecar_address(host);
             nodes.push(format!("    {{ storage = \"{node}\", address = \"{address}\", token_file = {token} }},\n"));
         }
         let replication_factor = nodes.len().min(REPLICATION_FACTOR);

@@ -1,31 +1,44 @@
 //! `quorate init`
 
 mod authority;
+mod changes;
 mod database;
+mod directory;
+mod hosts;
+mod instructions;
+mod layout;
 mod machine;
+mod systemd;
 
 use crate::{
-    cli::{Cli, Exit, Trouble, print::write},
+    cli::{
+        Cli, Exit, Trouble,
+        print::{note, write},
+    },
     daemon::token,
 };
 use authority::Authority;
 use database::Database;
-use machine::{API_PORT, Cluster, Host, Machine, ROUTER_PORT};
-use quorate::rules::address::{AddressParts, NodeAddress};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    error::Error,
-    fs::{self, DirBuilder, File},
-    io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
-    path::{Path, PathBuf},
-};
+use directory::{Directory, below};
+use instructions::Instructions;
+use layout::{LAYOUT_FILE, Layout};
+use machine::Cluster;
+use quorate::config::DatabaseUrl;
+use quorate_server::words::beside_database;
+use std::{collections::BTreeMap, error::Error, path::PathBuf};
 
-/// Maximum number of hosts in each list.
-const HOSTS_MAX: usize = 1_000;
+/// The flags that describe a new cluster. `--database` is not among them, because the environment may set it.
+const OF_NEW_CLUSTER: [&str; 9] =
+    ["hosts", "nodes", "database_ca", "install", "data", "service", "files", "systemd", "command"];
 
 /// Contents by path.
 type Files = BTreeMap<String, String>;
+
+/// What the command writes, and then prints.
+struct Outcome {
+    files: Files,
+    instructions: String,
+}
 
 /// Write certificates, tokens and configuration for a new cluster, and print the commands that start it
 #[derive(Debug, clap::Args)]
@@ -33,18 +46,19 @@ type Files = BTreeMap<String, String>;
                         --database postgres://quorate@db.example.com/quorate --service unix:///run/notes.sock -- ./notes-server")]
 pub(super) struct Init {
     /// DNS names or IP addresses of the supervisors' machines
-    #[arg(long, required = true, value_delimiter = ',', value_name = "HOST")]
-    hosts: Vec<Host>,
+    #[arg(long, required_unless_present_any = ["add_host", "renew"], num_args = 1.., value_name = "HOST")]
+    hosts: Vec<String>,
     /// Those of the storage nodes. Default: --hosts
-    #[arg(long, value_delimiter = ',', value_name = "HOST")]
-    nodes: Vec<Host>,
+    #[arg(long, num_args = 1.., value_name = "HOST")]
+    nodes: Vec<String>,
     /// The URL of PostgreSQL. Beyond loopback its sslmode is verify-full, unless it names another
     #[arg(long, env = "QUORATE_DATABASE__URL", hide_env_values = true, value_name = "URL")]
-    database: String,
+    #[arg(required_unless_present_any = ["add_host", "renew"])]
+    database: Option<String>,
     /// PEM file with the database's CAs. Default: the system's
     #[arg(long, value_name = "FILE")]
     database_ca: Option<PathBuf>,
-    /// Where the files are written. It must be new or empty
+    /// Where the files are written. For a new cluster it must be new or empty
     #[arg(long, default_value = "quorate-cluster", value_name = "DIRECTORY")]
     out: PathBuf,
     /// Where each machine keeps its files. A loopback host uses them in --out
@@ -59,6 +73,15 @@ pub(super) struct Init {
     /// Replicate the files of COMMAND, as `quorate sidecar --files` does. Calls that name no repository go to `main`
     #[arg(long, requires = "command", conflicts_with = "service")]
     files: bool,
+    /// Write files and print commands for the units of the package, instead of commands that you keep running
+    #[arg(long, conflicts_with_all = ["install", "data"])]
+    systemd: bool,
+    /// Add the files of one more storage node to --out, and print the commands that make it join
+    #[arg(long, value_name = "HOST", conflicts_with_all = OF_NEW_CLUSTER)]
+    add_host: Option<String>,
+    /// Give each host in --out, and the clients, a new key and a certificate for two years
+    #[arg(long, conflicts_with = "add_host", conflicts_with_all = OF_NEW_CLUSTER)]
+    renew: bool,
     /// The service, if sidecars are to start it. {host} stands for the node's host
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
@@ -69,160 +92,74 @@ fn absolute(path: &str) -> Result<String, &'static str> {
 }
 
 impl Init {
-    pub(super) fn run(mut self, _: &Cli) -> Result<Exit, Trouble> {
-        if self.nodes.is_empty() {
-            self.nodes = self.hosts.clone();
-        }
-        let usage = |why: String| Trouble::new(Exit::Usage, why);
-        self.check_hosts().map_err(usage)?;
-        let is_local = self.hosts.iter().all(Host::is_loopback);
-        let database = Database::new(&self.database, self.database_ca.as_deref(), is_local).map_err(usage)?;
-        let out = self.empty_directory().map_err(|why| usage(format!("--out {}: {why}", self.out.display())))?;
-
-        let failed = |why: Box<dyn Error>| Trouble::new(Exit::Wrong, why.to_string());
-        let files = self.files(&out, &database).map_err(failed)?;
-        for (name, content) in &files {
-            let path = Path::new(&out).join(name);
-            create_private(&path, content).map_err(|why| failed(format!("{}: {why}", path.display()).into()))?;
-        }
-        write(&self.instructions(&out))?;
+    pub(super) fn run(self, _: &Cli) -> Result<Exit, Trouble> {
+        let usage = |why: Box<dyn Error>| Trouble::new(Exit::Usage, why.to_string());
+        let out =
+            Directory::new(&self.out).map_err(|why| usage(format!("--out {}: {why}", self.out.display()).into()))?;
+        let Outcome { files, instructions } = self.plan(&out).map_err(usage)?;
+        out.write(&files).map_err(|why| Trouble::new(Exit::Wrong, why))?;
+        write(&instructions)?;
         Ok(Exit::Well)
     }
 
-    fn check_hosts(&self) -> Result<(), String> {
-        for (flag, hosts) in [("hosts", &self.hosts), ("nodes", &self.nodes)] {
-            if hosts.len() > HOSTS_MAX {
-                return Err(format!("--{flag} names {} hosts: at most {HOSTS_MAX} are allowed", hosts.len()));
-            }
-            let mut seen = BTreeSet::new();
-            if let Some(host) = hosts.iter().find(|host| !seen.insert(*host)) {
-                return Err(format!("--{flag} names {host} twice: each needs its own address"));
-            }
-            if let Some(host) = hosts.iter().find(|host| host.is_loopback() != self.hosts[0].is_loopback()) {
-                return Err(format!("--{flag} {host} is not allowed: all hosts must be on loopback, or none"));
-            }
+    /// Changes nothing.
+    fn plan(self, out: &Directory) -> Result<Outcome, Box<dyn Error>> {
+        if let Some(host) = &self.add_host {
+            return changes::add_host(out, hosts::parse_one("add-host", host.trim())?);
+        } else if self.renew {
+            return changes::renew(out);
         }
-        if self.files {
-            return Ok(());
-        }
-        for host in &self.nodes {
-            let service = NodeAddress::new(host.fill(&self.service)).map_err(|why| format!("--service: {why}"))?;
-            // Several sidecars would apply each write to one service.
-            if self.nodes.len() > 1
-                && !self.service.contains("{host}")
-                && (host.is_loopback() || self.is_listed(&service))
-            {
-                let allowed = "each node needs its own, as with tcp://{host}:50051";
-                return Err(format!("--service {} is not allowed: {allowed}", self.service));
-            }
-        }
-        Ok(())
-    }
 
-    /// Whether the address names one of the machines.
-    fn is_listed(&self, address: &NodeAddress) -> bool {
-        let (AddressParts::Tcp { host, .. } | AddressParts::Tls { host, .. } | AddressParts::Dns { host, .. }) =
-            address.place()
-        else {
-            return false;
+        let hosts = hosts::parse_list("hosts", &self.hosts)?;
+        let layout = Layout {
+            nodes: if self.nodes.is_empty() { hosts.clone() } else { hosts::parse_list("nodes", &self.nodes)? },
+            hosts,
+            install: self.install,
+            data: self.data,
+            service: (!self.files).then_some(self.service),
+            command: self.command,
+            systemd: self.systemd,
         };
-        host.parse().is_ok_and(|host| self.nodes.contains(&host) || self.hosts.contains(&host))
-    }
+        layout.check()?;
+        let url = self.database.unwrap_or_default();
+        let database = Database::new(&url, self.database_ca.as_deref(), layout.is_local())?;
+        out.check_empty().map_err(|why| format!("--out {}: {why}", self.out.display()))?;
 
-    /// The absolute path of `--out`.
-    fn empty_directory(&self) -> Result<String, Box<dyn Error>> {
-        match fs::read_dir(&self.out).map(|mut entries| entries.next()) {
-            Ok(Some(_)) => return Err("it must be new or empty, so that no credential is replaced".into()),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
-            _ => {}
+        let url = DatabaseUrl::new(url);
+        let beside = Vec::from_iter(layout.nodes.iter().map(ToString::to_string).filter(|host| url.names_host(host)));
+        if !beside.is_empty() {
+            note(&format!("warning: {}", beside_database(&beside.join(" "))));
         }
-        let path = std::path::absolute(&self.out)?;
-        let text = path.to_str().filter(|text| !text.contains(char::is_control)).ok_or("it must be printable UTF-8")?;
-        Ok(text.trim_end_matches('/').to_owned())
-    }
-
-    fn machines(&self, out: &str) -> Vec<Machine<'_>> {
-        let only_nodes = self.nodes.iter().filter(|node| !self.hosts.contains(node));
-        let machines = self.hosts.iter().chain(only_nodes).map(|host| {
-            let number_in = |hosts: &[Host]| Some(hosts.iter().position(|listed| listed == host)? + 1);
-            Machine {
-                host,
-                supervisor: number_in(&self.hosts).map(|number| format!("s{number}")),
-                node: number_in(&self.nodes).map(|number| format!("g{number}")),
-                directory: if host.is_loopback() { format!("{out}/hosts/{host}") } else { self.install.clone() },
-                data: if host.is_loopback() { format!("{out}/data/{host}") } else { self.data.clone() },
-            }
-        });
-        machines.collect()
-    }
-
-    fn files(&self, out: &str, database: &Database) -> Result<Files, Box<dyn Error>> {
-        let authority = Authority::new()?;
-        let (node_token, _) = token::create()?;
-        let (admin_token, admin_hash) = token::create()?;
-        let machines = self.machines(out);
-        let cluster = Cluster { machines: &machines, database, admin_hash, has_files: self.files };
-
-        let mut files = authority.own_files();
-        files.insert("admin.token".to_owned(), admin_token + "\n");
-        files.extend(below("client", authority.issue(None)?));
-        for machine in &machines {
-            let mut own = authority.issue(Some(machine.host))?;
-            own.insert("token".to_owned(), format!("{node_token}\n"));
-            if let Some(name) = &machine.supervisor {
-                own.insert("quorate.toml".to_owned(), machine.configuration(name, &cluster));
-                own.extend(database.files.iter().map(|file| (file.name.to_owned(), file.content.clone())));
-            }
-            files.extend(below(&format!("hosts/{}", machine.host), own));
-        }
-        Ok(files)
-    }
-
-    /// Each line is a comment or a command.
-    fn instructions(&self, out: &str) -> String {
-        let machines = self.machines(out);
-        let mut text = format!("# Keep {out} private: it has the CA's key and all tokens.\n");
-        if !self.hosts[0].is_loopback() {
-            text += "\n# Copy each machine's files, as the user that will run quorate there:\n";
-            for Machine { host, directory, .. } in &machines {
-                let target = format!("{}:{directory}/", host.in_url());
-                text += &shell_line(&["rsync", "-rp", &format!("{out}/hosts/{host}/"), &target]);
-            }
-        }
-        for machine in &machines {
-            text += &format!("\n# Keep running on {}:\n", machine.host);
-            for command in machine.commands((!self.files).then_some(&self.service), &self.command) {
-                text += &shell_line(&command);
-            }
-        }
-
-        let servers: Vec<_> = self.hosts.iter().map(|host| format!("https://{}:{API_PORT}", host.in_url())).collect();
-        let (ca, token) = (format!("{out}/client/ca.pem"), format!("{out}/admin.token"));
-        text += "\n# Then, from here:\n";
-        let cli = ["quorate", "--server", &servers.join(","), "--ca", &ca, "--token-file", &token];
-        if self.files {
-            text +=
-                &shell_line(&[cli.as_slice(), &["repo", "add", "main", "--yes", "--reason", "new cluster"]].concat());
-        }
-        text += &shell_line(&[cli.as_slice(), &["status"]].concat());
-        text + &format!(
-            "\n# Clients call port {ROUTER_PORT} of any supervisor, by mutual TLS with the files in {out}/client.\n"
-        )
+        let instructions = Instructions { layout: &layout, out: &out.path }.for_new_cluster();
+        Ok(Outcome { files: new_files(&layout, &out.path, &database)?, instructions })
     }
 }
 
-fn below(directory: &str, files: Files) -> impl Iterator<Item = (String, String)> {
-    files.into_iter().map(move |(name, content)| (format!("{directory}/{name}"), content))
-}
+fn new_files(layout: &Layout, out: &str, database: &Database) -> Result<Files, Box<dyn Error>> {
+    let authority = Authority::new()?;
+    let (node_token, _) = token::create()?;
+    let (admin_token, admin_hash) = token::create()?;
+    let machines = layout.machines(out);
+    let cluster = Cluster { machines: &machines, database, admin_hash, has_files: layout.service.is_none() };
+    let for_tls = |names| {
+        let mut files = authority.issue(names)?;
+        files.insert("ca.pem".to_owned(), authority.pem.clone());
+        Ok::<_, rcgen::Error>(files)
+    };
 
-fn shell_line(words: &[impl AsRef<str>]) -> String {
-    // Fails only for a NUL byte, which no argument has.
-    shlex::try_join(words.iter().map(AsRef::as_ref)).unwrap_or_default() + "\n"
-}
-
-fn create_private(path: &Path, content: &str) -> io::Result<()> {
-    if let Some(directory) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let mut files = authority.own_files();
+    files.insert("admin.token".to_owned(), admin_token + "\n");
+    files.insert(LAYOUT_FILE.to_owned(), serde_json::to_string_pretty(layout)? + "\n");
+    files.extend(below("client", for_tls(Vec::new())?));
+    for machine in &machines {
+        let mut own = for_tls(vec![machine.host.to_string()])?;
+        own.insert("token".to_owned(), format!("{node_token}\n"));
+        own.extend(systemd::files(layout, machine));
+        if let Some(name) = &machine.supervisor {
+            own.insert("quorate.toml".to_owned(), machine.configuration(name, &cluster));
+            own.extend(database.files.iter().map(|file| (file.name.to_owned(), file.content.clone())));
+        }
+        files.extend(below(&format!("hosts/{}", machine.host), own));
     }
-    File::options().write(true).create_new(true).mode(0o600).open(path)?.write_all(content.as_bytes())
+    Ok(files)
 }

@@ -48,6 +48,8 @@ fn the_package_has_its_files_with_safe_permissions() {
         ("-rwxr-xr-x", "usr/bin/quorate"),
         ("-rw-r--r--", "usr/lib/systemd/system/quorate.service"),
         ("-rw-r--r--", "usr/lib/systemd/system/quorate-sidecar.service"),
+        ("-rw-r--r--", "usr/lib/systemd/system/quorate-backup.service"),
+        ("-rw-r--r--", "usr/lib/systemd/system/quorate-backup.timer"),
         ("-rw-r--r--", "usr/share/quorate/files.conf"),
         ("-rw-r--r--", "usr/share/quorate/sidecar.env"),
         ("-rw-r--r--", "usr/lib/sysusers.d/quorate.conf"),

@@ -17,9 +17,7 @@ fn analyze(unit: &str, arguments: &[&str]) -> Result<String, String> {
 /// What systemd says about the unit itself, without what it says about the machine's other units.
 fn complaints(unit: &str) -> Vec<String> {
     let (Ok(printed) | Err(printed)) = analyze(unit, &["verify", "--man=no"]);
-    let about_unit = printed.lines().filter(|line| line.contains("quorate.service:"));
-    // Versions before 253 keep the type of the line before.
-    about_unit.filter(|line| !line.contains("ignoring: notify-reload")).map(str::to_owned).collect()
+    printed.lines().filter(|line| line.contains("quorate.service:")).map(str::to_owned).collect()
 }
 
 #[test]
@@ -54,6 +52,12 @@ fn the_sidecar_stops_before_its_service_and_systemd_accepts_its_unit() {
     let unit = read("packaging/systemd/quorate-sidecar.service");
     assert!(unit.lines().any(|line| line == "KillMode=mixed"));
     // The copy is named quorate.service, and cannot be ordered after itself.
+    assert_eq!(complaints(&unit.replace("After=quorate.service", "")), [""; 0]);
+}
+
+#[test]
+fn systemd_accepts_the_unit_of_backups() {
+    let unit = read("packaging/systemd/quorate-backup.service");
     assert_eq!(complaints(&unit.replace("After=quorate.service", "")), [""; 0]);
 }
 
