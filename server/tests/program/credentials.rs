@@ -23,6 +23,10 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 /// How long the manual waits after the last machine has got its files.
 const RELOAD: Duration = Duration::from_secs(1);
 
+/// The passwords `hunter@2` and `hunter3` with one iteration. In a debug build the usual 4,096 stall a supervisor for seconds.
+const OLD_PASSWORD: &str = "SCRAM-SHA-256$1:c2FsdA==$fuhzc7JYcADUt5LqVuZSlXqyp+uU9vIcwZZ1xcoOc30=:Wc+Z+iHi4W5iyQCCvQQ+7koAs5aeg2+5ij+7Xvpoys0=";
+const NEW_PASSWORD: &str = "SCRAM-SHA-256$1:c2FsdA==$JdcX1abC1iECf7gzK4QC/aj2lBCyceQq2yCP0tS8qTY=:6AcjXaXAzfisnPIHxi8Ph3BN/PZXxcg3R2D+F91ZXb4=";
+
 /// Three machines on loopback. They run in `live`; the operator edits `master`, and `original` stays as it was written.
 struct Machines {
     site: Site,
@@ -48,7 +52,7 @@ impl Machines {
             database: Server::new(),
         };
         machines.database.control("start");
-        machines.sql("CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'hunter@2'");
+        machines.sql(&format!("CREATE ROLE guarded SUPERUSER LOGIN PASSWORD '{OLD_PASSWORD}'"));
         let printed = machines.sh(&format!(
             "mkdir {}; quorate init --out live --hosts {} --database {} --service tcp://{{host}}:2306 \
              -- quorate storage --plain --name any --listen {{host}}:2306 --data {{host}}; cp -a live master; cp -a live original",
@@ -216,7 +220,7 @@ fn the_printed_commands_start_a_cluster_whose_credentials_rotate_without_a_faile
         let operator = scope.spawn(|| {
             for heading in ["The nodes' token", "The CA", "An API token", "The database's password"] {
                 if heading.ends_with("password") {
-                    machines.sql("ALTER ROLE guarded PASSWORD 'hunter3'");
+                    machines.sql(&format!("ALTER ROLE guarded PASSWORD '{NEW_PASSWORD}'"));
                     machines.sh("echo hunter3 >master/password.new");
                 }
                 machines.follow(heading);
