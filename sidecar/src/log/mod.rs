@@ -19,6 +19,8 @@
 
 mod batches;
 mod change;
+#[cfg(test)]
+mod compaction_tests;
 mod damage;
 mod end;
 mod filter;

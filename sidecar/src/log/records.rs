@@ -14,20 +14,23 @@ use crate::payload::{
     damage::{damaged, is_damage},
     encoding::{decode, encode, encode_after},
 };
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, Slice};
+use fjall::{Database, DatabaseBuilder, Keyspace, KeyspaceCreateOptions, Slice};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     cell::Cell,
     collections::{BTreeMap, HashMap},
     io,
     ops::Range,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
 const CACHE_BYTES: u64 = 8 << 20;
 const MEMTABLE_BYTES: u64 = 8 << 20;
+/// The number of fjall's threads. Its first one only flushes, and spins while a request to compact finds all others busy. With two,
+/// each compaction would take a second core from the calls.
+const WORKERS: usize = 4;
 /// The least that fjall allows.
 const JOURNAL_BYTES: u64 = 64 << 20;
 /// Begins a value with a checksum. No CBOR does, so values of format 1 stay as they are.
@@ -149,11 +152,14 @@ pub(super) struct Records {
     end_file: Arc<Locked>,
 }
 
+pub(super) fn builder(directory: &Path) -> DatabaseBuilder<Database> {
+    Database::builder(directory).cache_size(CACHE_BYTES).max_journaling_size(JOURNAL_BYTES).worker_threads(WORKERS)
+}
+
 impl Records {
     /// [`Records::verify`] must precede the first commit.
     pub(super) fn open(directory: PathBuf, end_file: Arc<Locked>, has_lost_log: bool) -> io::Result<Self> {
-        let builder = Database::builder(&directory).cache_size(CACHE_BYTES).max_journaling_size(JOURNAL_BYTES);
-        let database = builder.worker_threads(2).open().map_err(of_fjall)?;
+        let database = builder(&directory).open().map_err(of_fjall)?;
         let options = || KeyspaceCreateOptions::default().max_memtable_size(MEMTABLE_BYTES);
         Ok(Self {
             keys: database.keyspace("sidecar", options).map_err(of_fjall)?,
