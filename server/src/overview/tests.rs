@@ -246,7 +246,8 @@ fn the_status_says_what_is_saturated_and_what_causes_it() {
 #[test]
 fn a_node_on_the_machine_of_the_database_is_named_in_its_forecast() {
     let config = quorate::Config::from_toml(
-        "database.url = 'postgres://q@db1.example,db2.example/q'
+        "name = 's1'
+         database.url = 'postgres://q@db1.example,db2.example/q'
          [[virtual_storage]]
          name = 'default'
          node = [{ storage = 'g2', address = 'tls://db2.example:2305' }, { storage = 'g3', address = 'tcp://g3.example:2305' }]",

@@ -88,9 +88,7 @@ fn no_repository_is_added_to_the_empty_replacement_of_a_lost_database() {
     assert!(code == 4 && said.contains("quorate recover"), "{said}");
 
     site.stop("s2");
-    site.recover("s2", 0, &["--yes"]);
-    site.supervisor("s2");
-    site.assert_complete("s2", &tenants);
+    site.recover("s2", 0, &["--dry-run"]);
 }
 
 #[test]

@@ -199,8 +199,8 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("server/src/model/", &["actix_web"]),
 ];
 
-/// Statics that concern a process as a whole.
-const OF_THE_PROCESS: &[&str] = &["AT_ONCE"];
+/// Statics that concern a process as a whole. Any credential file that it cannot use stops its next start.
+const OF_THE_PROCESS: &[&str] = &["AT_ONCE", "UNUSABLE_CREDENTIALS", "SUSPECT_TOKEN_LINES"];
 
 /// Exception to `IMPURE`: the rules may share text, which never blocks.
 const SHARED: &str = "std::sync::Arc";
