@@ -8,7 +8,7 @@ ci_tests=(servers histories etcd nodes page mounts)
 ci_checks=(format style shared-build clippy rustdoc services)
 # What only scripts/verify runs, the longest last.
 verify_only=(
-  public-api deny features searches clients conformance counters helm stopped-library fsx mmap temporal optuna
+  public-api deny features searches clients conformance counters helm systemd stopped-library fsx mmap temporal optuna
   embedded libraries upgrade drills growth patroni etcd-benchmark sidecar-defects simulation-defects guards
 )
 all_steps=(basic build "${ci_tests[@]}" "${ci_checks[@]}" "${verify_only[@]}")
@@ -128,6 +128,7 @@ perform() {
     clients | conformance) need go python && binaries && "server/tests/$1/test" "$program" ;;
     counters) need node && binaries && examples/counters/test "$program" ;;
     helm) need python postgres openssl && binaries && packaging/helm/test "$program" ;;
+    systemd) need mmdebstrap ip rsync openssl procps && optimized_binary && packaging/systemd/test "$optimized" ;;
     services) need go python node java && "$histories/services/build" ;;
     stopped-library)
       need "${history_tools[@]}" python && binaries &&
