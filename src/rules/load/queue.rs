@@ -18,6 +18,9 @@ use std::{
 const WAITING_MAX: usize = 65_536;
 /// So many calls of each method may pass the limit.
 const RESERVED: u32 = 4;
+/// A call is accepted only if it would be in time in a queue that moves so many times slower. A longer queue adds no goodput, and at the
+/// next slowdown all its calls would be sent with too little time.
+const SLOWDOWN: usize = 3;
 
 /// Whose call it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,7 +147,8 @@ impl Queue {
         }
         let own = self.flows.get(&arrival.flow()).map_or(0, |calls| calls.waiting.len());
         let ahead = own.saturating_add(1).saturating_mul(self.ranks.len()).min(self.waiting.len());
-        let is_too_long = self.drain_rate.is_too_long(now, ahead, arrival.timeout, self.limit.latency(arrival.method));
+        let latency = self.limit.latency(arrival.method);
+        let is_too_long = self.drain_rate.is_too_long(now, ahead.saturating_mul(SLOWDOWN), arrival.timeout, latency);
         (is_too_long && self.limit.is_saturated(now)) || self.waiting.len() >= WAITING_MAX
     }
 

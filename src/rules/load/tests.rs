@@ -130,6 +130,18 @@ fn an_overloaded_server_keeps_its_goodput_and_recovers_at_once() {
 }
 
 #[test]
+fn an_overloaded_node_whose_speed_varies_lets_few_calls_expire() {
+    let mut server = Server { workers: 20, takes: 20, timeout: DEADLINE, queue: Queue::of_node(), ..Server::default() };
+    server.run(2, [(HOT, 300)]);
+    let mut in_time = 0;
+    for takes in [20, 20, 40].repeat(5) {
+        server.takes = takes;
+        in_time += server.run(1, [(HOT, 2_500), (QUIET, 2_500)]).iter().map(|tally| tally.in_time).sum::<u64>();
+    }
+    assert!(in_time > 12_450, "of 12,500: {in_time}");
+}
+
+#[test]
 fn a_server_that_serves_few_calls_within_a_deadline_keeps_its_goodput() {
     for (takes, percent) in [(50, 95), (100, 80), (125, 50)] {
         let capacity = 1_000 / takes;
