@@ -17,9 +17,13 @@ bootstrap:
       use_pg_rewind: true
       parameters:
         unix_socket_directories: ""
+        # Beside the data directory, which standbys copy from the leader.
+        ssl: "on"
+        ssl_cert_file: ../tls.pem
+        ssl_key_file: ../tls.key
       pg_hba:
-        - host all all samenet scram-sha-256
-        - host replication replicator samenet scram-sha-256
+        - hostssl all all samenet scram-sha-256
+        - hostssl replication replicator samenet scram-sha-256
   initdb:
     - encoding: UTF8
     - data-checksums

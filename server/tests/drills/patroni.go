@@ -35,8 +35,16 @@ type patroni struct {
 func (c *cluster) startWithPatroni() *patroni {
 	p := &patroni{cluster: c, password: rand.Text()}
 	execute("install", "-m", "644", filepath.Join(c.source, "packaging/patroni", patroniConfig), c.Directory)
+	// The manual's certificate, which all machines share.
+	certificate := c.Path("tls.pem")
+	address, _, _ := strings.Cut(p.addresses(postgresPort, machines[0]), ":")
+	execute("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "3650",
+		"-subj", "/CN=database", "-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=IP:"+address,
+		"-keyout", c.Path("tls.key"), "-out", certificate)
 	for _, machine := range machines {
 		check(c.MakePostgresDirectory(machine))
+		execute("cp", certificate, c.Path("tls.key"), c.Path(machine))
+		execute("chown", "--recursive", "--reference", c.Path(machine), c.Path(machine))
 		p.startMachine(machine)
 	}
 	leader := p.awaitLeader(machines)
@@ -44,9 +52,10 @@ func (c *cluster) startWithPatroni() *patroni {
 	must(p.psql(leader, "postgres", fmt.Sprintf("CREATE ROLE quorate LOGIN PASSWORD '%s'", p.password)))
 	must(p.psql(leader, "postgres", "CREATE DATABASE quorate OWNER quorate"))
 
-	// The manual's settings.
+	// The manual's settings, and those that `init --database-ca` writes.
 	url := "postgres://quorate@" + p.addresses(postgresPort, machines...) + "/quorate"
-	c.startOn(url, []string{`router.hold = "60s"`}, "QUORATE_DATABASE__PASSWORD="+p.password)
+	c.startOn(url, []string{`router.hold = "60s"`}, "QUORATE_DATABASE__PASSWORD="+p.password,
+		"QUORATE_DATABASE__SSLMODE=verify-full", "QUORATE_DATABASE__SSLROOTCERT="+certificate)
 	return p
 }
 
