@@ -4,12 +4,17 @@ use crate::{
     call::Calls,
     image::{Images, Scrubber},
     options::Options,
-    program::Launcher,
-    run::{Leads, Runner},
+    program::{Launcher, Outputs, Versions},
+    run::{Leads, Runner, handover_max},
+    tools,
 };
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use quorate::rules::sidecar::Programs;
+use quorate::rules::{
+    epoch::Epoch,
+    ids::{ClusterId, RepositoryId},
+    sidecar::Programs,
+};
 use quorate_sidecar::{
     Body, Error, ServiceLife, Settings, Sidecar,
     front::{Attempt, Front, Primary},
@@ -19,7 +24,9 @@ use std::{
     io,
     path::Path,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
+use tokio::task::JoinSet;
 
 /// Opens or creates the files of a sidecar that runs a program. Blocks, and must be called inside a tokio runtime.
 pub fn open(mut settings: Settings, options: Options) -> io::Result<Sidecar> {
@@ -29,8 +36,26 @@ pub fn open(mut settings: Settings, options: Options) -> io::Result<Sidecar> {
     let images = Images::open(&directory.join("images"))?;
     let launcher = Launcher::open(directory, &options)?;
     let calls = Arc::new(Calls::new(options.settle, options.long.clone(), settings.upload_timeout));
-    let leads = Arc::new(Leads::new(Runner::new(options, Arc::clone(&images), launcher)));
-    let files = Arc::new(Files { calls, leads, scrubber: OnceLock::new(), _lock });
+    let outputs = Arc::clone(&launcher.outputs);
+    let versions = Arc::new(Versions::open(directory, options.clone()));
+    let handover_max = handover_max(&options);
+    let leads = Arc::new(Leads::new(Runner::new(options, Arc::clone(&images), launcher, Arc::clone(&versions))));
+    let mut tasks = JoinSet::new();
+    match tools::listen(directory, Arc::clone(&leads)) {
+        Ok(serving) => _ = tasks.spawn(serving),
+        // Any user can take the socket's name, and must not keep the node down by that.
+        Err(error) => tracing::warn!(%error, "`quorate exec` cannot reach this sidecar"),
+    }
+    let files = Arc::new(Files {
+        calls,
+        leads,
+        outputs,
+        versions,
+        handover_max,
+        _tasks: tasks,
+        scrubber: OnceLock::new(),
+        _lock,
+    });
     settings.front = Some(Arc::<Files>::clone(&files));
     // To the engine the service is the image, and not the program.
     settings.options.service_life = ServiceLife::InProcess;
@@ -62,6 +87,10 @@ fn lock(directory: &Path) -> io::Result<File> {
 struct Files {
     calls: Arc<Calls>,
     leads: Arc<Leads>,
+    outputs: Arc<Outputs>,
+    versions: Arc<Versions>,
+    handover_max: Duration,
+    _tasks: JoinSet<()>,
     scrubber: OnceLock<Scrubber>,
     _lock: File,
 }
@@ -74,19 +103,36 @@ impl Front for Files {
         request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, Error>> {
         let caller = primary.identify(request.headers());
-        Box::pin(Arc::clone(&self.calls).serve(self.leads.wake(primary), write, caller, request))
+        Box::pin(Arc::clone(&self.calls).serve(self.leads.wake(primary, write.is_some()), write, caller, request))
     }
 
     fn wake(&self, primary: Primary) {
-        drop(self.leads.wake(primary));
+        drop(self.leads.wake(primary, false));
     }
 
     fn forget(&self, path: &str) {
         self.leads.forget_failure(path);
+        self.outputs.forget(path);
     }
 
-    fn report(&self) -> Programs {
+    fn prepare_change(&self, repository: RepositoryId, epoch: Epoch, within: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(self.leads.prepare_change(repository, epoch, within))
+    }
+
+    fn prepare_stop(&self) -> BoxFuture<'static, ()> {
+        Box::pin(self.leads.prepare_stop())
+    }
+
+    fn output(&self, path: &str) -> Vec<String> {
+        self.outputs.last_lines(path)
+    }
+
+    fn report(&self, cluster: &ClusterId) -> Programs {
+        let (installed, served) = self.versions.report(cluster);
         Programs {
+            installed,
+            served,
+            handover_max: Some(self.handover_max),
             runs: self.leads.report(),
             long_methods: self.calls.long().learnt(),
             slow_methods: self.calls.slow().report(self.calls.now()),

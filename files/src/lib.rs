@@ -9,6 +9,7 @@
 //! | module | job |
 //! |---|---|
 //! | `front` | puts the parts together, and into a sidecar |
+//! | `tools` | the local socket by which an operator runs a tool on the files |
 //! | `tree`, `cut` | files and their operations; the batch of them that is one write of the engine |
 //! | `symlink` | which symbolic links are allowed |
 //! | `image` | the service that the engine replicates: a repository's files and request table on disk |
@@ -44,6 +45,8 @@ mod run;
 #[doc(hidden)]
 pub mod symlink;
 #[cfg(target_os = "linux")]
+mod tools;
+#[cfg(target_os = "linux")]
 mod tree;
 #[cfg(target_os = "linux")]
 mod view;
@@ -54,3 +57,5 @@ pub use front::open;
 pub use options::{Fsync, Options};
 #[cfg(target_os = "linux")]
 pub use program::run_keeper;
+#[cfg(target_os = "linux")]
+pub use {run::ToolFailure, tools::run_tool};

@@ -20,6 +20,12 @@ pub struct Options {
     pub start_timeout: Duration,
     /// A program that responds to no probe for this time is killed.
     pub hang_timeout: Duration,
+    /// How long a planned change of the primary waits for running writes.
+    pub drain_timeout: Duration,
+    /// How long the program may then take to end after SIGTERM. `None`: it is killed.
+    pub stop_timeout: Option<Duration>,
+    /// Any text that changes with the program, and so with its fingerprint.
+    pub version: Option<String>,
     /// The ids of the program's user and group. `None`: those of the sidecar.
     pub user: Option<(u32, u32)>,
 }

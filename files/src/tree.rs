@@ -99,6 +99,7 @@ impl Default for Tree {
 }
 
 impl Tree {
+    #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.inodes.len() == 1
     }

@@ -43,6 +43,9 @@ pub struct Options {
     pub snapshot_bytes_per_second: NonZeroU64,
     /// Methods whose responses may differ between replicas, as `/package.Service/Method`.
     pub volatile_methods: BTreeSet<String>,
+    /// The version of the service, in printable ASCII. Replicas compare their responses and digests only with a primary of the same
+    /// version, and whether a write succeeds with any. Default: none, which counts as a version.
+    pub service_version: Option<HeaderValue>,
     /// A RESOURCE_EXHAUSTED whose message contains this text says that the service has too many calls, and that this one had no
     /// effect. Default: none, because gRPC libraries also send that code after the handler, for a response that is too large.
     pub refusal: Option<String>,
@@ -89,6 +92,7 @@ impl Default for Options {
             verify_interval: Some(Duration::from_secs(86_400)),
             snapshot_bytes_per_second: const { NonZeroU64::new(100 << 20).unwrap() },
             volatile_methods: BTreeSet::new(),
+            service_version: None,
             refusal: None,
             replica_authorization: None,
             authorization_file: None,

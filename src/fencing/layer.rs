@@ -5,7 +5,7 @@ use super::{
     hold::{Held, Holds},
     metadata::{Claim, InvalidMetadata, TOKEN_KEY, declared_kind},
     refusal::{FenceRefusal, refused},
-    server::{FenceReporter, FenceServer, Start},
+    server::{FenceReporter, FenceServer, Prepare, Start},
     store::{EpochStore, Observed},
     token::{TokenCheck, TokenRefusal},
 };
@@ -16,7 +16,7 @@ use crate::{
 use futures_util::future::BoxFuture;
 use std::{
     fmt,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
     time::Duration,
 };
@@ -56,7 +56,7 @@ pub struct FenceLayer {
 #[derive(Clone)]
 struct Fence {
     me: Storage,
-    start: Start,
+    start: Arc<Start>,
     store: Arc<dyn EpochStore>,
     mode: FenceMode,
     exempt: Vec<String>,
@@ -64,7 +64,7 @@ struct Fence {
     holds: Arc<Holds>,
     classifier: Arc<dyn MethodClassifier>,
     token: Option<TokenCheck>,
-    long_after: Option<Duration>,
+    prepare: Option<Prepare>,
 }
 
 impl fmt::Debug for FenceLayer {
@@ -82,7 +82,7 @@ impl FenceLayer {
         Self {
             fence: Arc::new(Fence {
                 me,
-                start: Start::now(&*store),
+                start: Arc::new(Start::now(&*store)),
                 store,
                 mode: FenceMode::default(),
                 exempt,
@@ -90,7 +90,7 @@ impl FenceLayer {
                 holds: Arc::default(),
                 classifier: Arc::new(ByName),
                 token: None,
-                long_after: None,
+                prepare: None,
             }),
         }
     }
@@ -132,11 +132,11 @@ impl FenceLayer {
         self
     }
 
-    /// A planned change of the primary waits for no call that has run this long, because it may be a stream or a long poll.
+    /// Leaves it to the node when a planned change of the primary may be made. Otherwise that is when the running writes have ended.
     #[doc(hidden)] // For sidecars that replicate files.
     #[must_use]
-    pub fn long_after(mut self, limit: Duration) -> Self {
-        Arc::make_mut(&mut self.fence).long_after = Some(limit);
+    pub fn prepare_changes(mut self, prepare: Prepare) -> Self {
+        Arc::make_mut(&mut self.fence).prepare = Some(prepare);
         self
     }
 
@@ -149,8 +149,14 @@ impl FenceLayer {
     /// The fence's own service. Add it to the same server.
     #[must_use]
     pub fn server(&self) -> FenceServer {
-        let Fence { store, start, holds, token, .. } = &*self.fence;
-        FenceServer::new(FenceReporter::new(Arc::clone(store), *start, Arc::clone(holds), token.is_some()))
+        let Fence { store, start, holds, token, prepare, .. } = (*self.fence).clone();
+        FenceServer::new(FenceReporter { store, start, holds, prepare, checks_token: token.is_some() })
+    }
+
+    /// A recovery has recorded the log as it is now. Supervisors would take the log of the node's start for an older disk.
+    #[doc(hidden)] // For sidecars.
+    pub fn forget_start(&self) {
+        self.fence.start.is_forgotten.store(true, Ordering::Relaxed);
     }
 }
 
@@ -267,18 +273,11 @@ where
                     request.extensions_mut().remove::<EpochGuard>();
                     if let Some(guard) = guard {
                         request.extensions_mut().insert(match &running {
-                            Some(write) if is_write && fence.long_after.is_none() => guard.of_write(Arc::clone(write)),
+                            Some(write) if is_write => guard.of_write(Arc::clone(write)),
                             Some(_) | None => guard,
                         });
                     }
-                    let mut response = std::pin::pin!(inner.call(request));
-                    if let Some(limit) = fence.long_after {
-                        if let Ok(response) = tokio::time::timeout(limit, &mut response).await {
-                            return response;
-                        }
-                        drop(running);
-                    }
-                    response.await
+                    inner.call(request).await
                 }
                 Err(status) => Ok(status.into_http()),
             }

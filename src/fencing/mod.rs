@@ -77,6 +77,8 @@ pub use metadata::{
 pub(crate) use metadata::{TOKEN_KEY, declared_kind};
 pub(crate) use refusal::refused;
 pub use refusal::{ERROR_DOMAIN, FenceRefusal};
+#[doc(hidden)]
+pub use server::Prepare;
 pub(crate) use server::{Description, describe};
 pub use server::{FenceReporter, FenceServer};
 pub use store::{EpochStore, EpochStoreError, FenceReport, Observed, StoreAnswer};

@@ -12,9 +12,9 @@ use tokio::{
 };
 
 /// Maximum time for which a hold waits for the calls in progress.
-const CALLS_WITHIN: Duration = Duration::from_millis(50);
+pub(super) const CALLS_WITHIN: Duration = Duration::from_millis(50);
 /// How long the end of a repository's last write is remembered.
-const IDLE_MAX: Duration = Duration::from_secs(1);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct RunningCalls {

@@ -7,6 +7,7 @@ use super::{
     },
     guard::EpochGuard,
     hold::{HoldKind, Holds},
+    running::{CALLS_WITHIN, IDLE_MAX},
     store::{EpochStore, FenceReport},
 };
 use crate::{
@@ -21,7 +22,15 @@ use crate::{
     },
     support::blocking,
 };
-use std::{fmt, sync::Arc, time::Duration};
+use futures_util::future::BoxFuture;
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, body::Body, client::GrpcService, codec::CompressionEncoding};
 
@@ -36,25 +45,35 @@ const LATEST_MAX: u32 = 1_000;
 const STARTS_FOR: Duration = Duration::from_secs(5);
 
 /// The epoch log when the node started. One for the whole node: a second server would not begin with the same log.
-#[derive(Clone, Copy)]
 pub(super) struct Start {
     at: Instant,
     highest: Option<Epoch>,
+    pub(super) is_forgotten: AtomicBool,
 }
 
 impl Start {
     pub(super) fn now(store: &dyn EpochStore) -> Self {
-        Self { at: Instant::now(), highest: store.report().highest }
+        Self { at: Instant::now(), highest: store.report().highest, is_forgotten: AtomicBool::new(false) }
+    }
+
+    fn is_reported(&self) -> bool {
+        self.at.elapsed() < STARTS_FOR && !self.is_forgotten.load(Ordering::Relaxed)
     }
 }
+
+/// Tells a node that the primary of a repository under this epoch will change within this time; zero: no longer. The result returns when
+/// the node is ready for that.
+#[doc(hidden)]
+pub type Prepare = Arc<dyn Fn(RepositoryId, Epoch, Duration) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The implementation of the fence's service.
 #[derive(Clone)]
 pub struct FenceReporter {
-    store: Arc<dyn EpochStore>,
-    start: Start,
-    holds: Arc<Holds>,
-    checks_token: bool,
+    pub(super) store: Arc<dyn EpochStore>,
+    pub(super) start: Arc<Start>,
+    pub(super) holds: Arc<Holds>,
+    pub(super) prepare: Option<Prepare>,
+    pub(super) checks_token: bool,
 }
 
 impl fmt::Debug for FenceReporter {
@@ -64,8 +83,17 @@ impl fmt::Debug for FenceReporter {
 }
 
 impl FenceReporter {
-    pub(super) fn new(store: Arc<dyn EpochStore>, start: Start, holds: Arc<Holds>, checks_token: bool) -> Self {
-        Self { store, start, holds, checks_token }
+    /// Waits a moment for the calls in progress, and returns the time since the last write has ended.
+    async fn await_calls(&self, guard: &EpochGuard, kind: HoldKind, lasting: Duration) -> Duration {
+        if let Some(prepare) = self.prepare.as_ref().filter(|_| kind != HoldKind::Copy) {
+            let prepared =
+                tokio::time::timeout(CALLS_WITHIN, prepare(guard.repository(), guard.epoch(), lasting)).await;
+            return prepared.map_or(Duration::ZERO, |()| IDLE_MAX);
+        }
+        if !lasting.is_zero() {
+            self.holds.running.finished(guard.repository(), kind != HoldKind::Move).await;
+        }
+        self.holds.running.writes_idle(guard.repository())
     }
 }
 
@@ -89,10 +117,7 @@ impl fence_server::Fence for FenceReporter {
         };
         let lasting = Duration::from_millis(writes_for_ms.unwrap_or(for_ms).into());
         let is_held = self.holds.hold(guard.claim(), kind, lasting);
-        if !lasting.is_zero() {
-            self.holds.running.finished(guard.repository(), kind != HoldKind::Move).await;
-        }
-        let idle = (kind == HoldKind::Drain).then(|| self.holds.running.writes_idle(guard.repository()));
+        let idle = Some(self.await_calls(&guard, kind, lasting).await).filter(|_| kind == HoldKind::Drain);
         Ok(Response::new(HoldReply {
             writes_held: is_held && kind != HoldKind::Move,
             writes_idle_ms: idle.map(|idle| u32::try_from(idle.as_millis()).unwrap_or(u32::MAX)),
@@ -106,7 +131,7 @@ impl fence_server::Fence for FenceReporter {
             cluster: cluster.map(String::from).unwrap_or_default(),
             highest_epoch: text(highest),
             log: self.store.log_id().map(String::from).unwrap_or_default(),
-            highest_epoch_at_start: (self.start.at.elapsed() < STARTS_FOR).then(|| text(self.start.highest)),
+            highest_epoch_at_start: self.start.is_reported().then(|| text(self.start.highest)),
             checks_token: self.checks_token,
         }))
     }

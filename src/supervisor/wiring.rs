@@ -124,7 +124,8 @@ pub(super) fn start_actors<T: Transport>(
     let names = watch::Sender::new(election::nodes_by_virtual_storage(&config));
     let transport: Arc<dyn Transport<Connection = T::Connection>> = Arc::new(ports.transport);
     let node_list = watch::Sender::new(nodes::list(&order, &running));
-    let handover = Arc::new(Handover::new(Arc::clone(&transport), node_list.subscribe()));
+    let sidecars = Arc::default();
+    let handover = Arc::new(Handover::new(Arc::clone(&transport), node_list.subscribe(), Arc::clone(&sidecars)));
     let electing = ElectorParts {
         config: &config,
         store: &ports.store,
@@ -185,7 +186,7 @@ pub(super) fn start_actors<T: Transport>(
         replications: Replications::default(),
         write_groups: WriteGroups::default(),
         write_quorums: WriteQuorums::default(),
-        sidecars: Arc::default(),
+        sidecars,
         check_permits: CheckPermits::default(),
         has_mover: AtomicBool::new(false),
         runtime: tokio::runtime::Handle::current(),

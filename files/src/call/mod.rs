@@ -87,6 +87,9 @@ impl Calls {
 
         let mut write = None;
         if let Some(mut attempt) = attempt {
+            if !self.long().is_listed(head.uri.path()) {
+                ticket.delay_changes();
+            }
             let upload = Upload::gather(body).await.map_err(Error::Incomplete)?;
             let is_long = upload.has_paused || self.long().contains(head.uri.path());
             if let Some(retry) = &mut attempt.retry {

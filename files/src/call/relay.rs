@@ -125,6 +125,7 @@ impl Relay {
             if ticket.until_released(row).await.is_none() || client.send(Ok(part)).await.is_err() || is_last {
                 return Ok(());
             }
+            ticket.note_delivered();
             part = download.next(patience).await?;
         }
     }

@@ -34,7 +34,7 @@ impl LongMethods {
         Self { patterns, learnt: BTreeMap::new() }
     }
 
-    fn is_listed(&self, method: &str) -> bool {
+    pub(crate) fn is_listed(&self, method: &str) -> bool {
         self.patterns.iter().any(|listed| pattern::matches(listed, method))
     }
 

@@ -174,7 +174,7 @@ enum Admission {
 pub struct Gate {
     writes: Writes,
     admission: Admission,
-    /// `false` during a first start, which must leave no trace if it is interrupted.
+    /// `false` during a start, which must leave no trace if it fails.
     may_cut: bool,
     unflushed: Vec<Held>,
     flush: Option<Vec<Held>>,
@@ -187,11 +187,11 @@ pub struct Gate {
 impl Gate {
     /// For a run whose opening has just been confirmed.
     #[must_use]
-    pub fn new(now: Timestamp, settle: Duration, is_image_empty: bool) -> Self {
+    pub fn new(now: Timestamp, settle: Duration) -> Self {
         Self {
             writes: Writes::new(settle),
             admission: Admission::Open,
-            may_cut: !is_image_empty,
+            may_cut: false,
             unflushed: Vec::new(),
             flush: None,
             ordered: Vec::new(),

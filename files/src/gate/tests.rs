@@ -18,14 +18,14 @@ fn arrival(id: u128) -> Arrival {
 
 impl Script {
     fn new() -> Self {
-        let mut script = Self::first_start();
+        let mut script = Self::starting();
         script.step(Input::Ready);
         script
     }
 
-    fn first_start() -> Self {
+    fn starting() -> Self {
         let now = Timestamp::default();
-        Self { gate: Gate::new(now, Duration::from_secs(1), true), now, wake: None, pending: Pending::Nothing }
+        Self { gate: Gate::new(now, Duration::from_secs(1)), now, wake: None, pending: Pending::Nothing }
     }
 
     fn step(&mut self, input: Input) -> String {
@@ -83,13 +83,13 @@ impl Script {
 }
 
 #[test]
-fn a_first_start_is_cut_only_once_the_program_responds() {
-    let mut gate = Script::first_start();
+fn a_start_is_cut_only_once_the_program_responds() {
+    let mut gate = Script::starting();
     gate.change_files(Operations);
     assert_eq!([gate.wait(), gate.flushed(), gate.confirmed()], ["1s: Flush", "Round", ""]);
     gate.step(Input::Ready);
     assert_eq!([gate.wait(), gate.flushed()], ["1.1s: Flush", "Cut"]);
-    assert_eq!(Script::first_start().change_files(Forced), "Cut");
+    assert_eq!(Script::starting().change_files(Forced), "Cut");
 }
 
 #[test]

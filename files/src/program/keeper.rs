@@ -5,6 +5,7 @@
 //! | `namespaces` or `fusermount` | creates the PID namespace or the mount, and waits for the next stage |
 //! | `keep` | starts and reaps processes, and flushes. When the socket closes, it ends with all its descendants |
 //! | `exec` | gives up privileges, and becomes the program or `--after-start` |
+//! | `tool` | the same for an operator's tool, whose standard input is the operator's |
 
 use super::{
     Context as _,
@@ -14,6 +15,7 @@ use super::{
     namespaces,
 };
 use rustix::{
+    io::Errno,
     process::{self, Gid, Pid, Resource, Rlimit, Signal, Uid, WaitOptions, getpid},
     thread::{self, CapabilitySet},
 };
@@ -31,11 +33,13 @@ use std::{
     },
     path::Path,
     process::{Command, ExitCode, ExitStatus, Stdio},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 /// The `argv[0]` of all stages.
 const NAME: &str = "quorate-keeper";
+/// The exit code of shells for that.
+const NOT_STARTED: u8 = 127;
 
 /// What a program of root keeps: enough to use its files and to change its user.
 const KEPT_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
@@ -61,6 +65,14 @@ pub fn run_keeper() -> Option<ExitCode> {
     env::args_os().next().filter(|name| name == NAME)?;
     _ = thread::set_name(c"quorate-keeper");
     let arguments: Vec<OsString> = env::args_os().skip(1).collect();
+    if let [stage, uid, gid, tool, arguments @ ..] = &arguments[..]
+        && stage == "tool"
+    {
+        let error =
+            drop_privileges(uid, gid).map_or_else(|error| error, |()| Command::new(tool).args(arguments).exec());
+        _ = writeln!(io::stderr(), "quorate: {tool:?} cannot be started: {error}");
+        return Some(ExitCode::from(NOT_STARTED));
+    }
     let ended = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from).and_then(|socket| {
         run_stage(&socket, &arguments).inspect_err(|error| _ = (&socket).write_all(error.to_string().as_bytes()))
     });
@@ -79,7 +91,7 @@ fn run_stage(socket: &UnixStream, arguments: &[OsString]) -> io::Result<()> {
             command("keep").arg(mount_point).env(fusermount::MARKER, mount_point).status()?;
         }
         [stage, directory] if stage == "keep" && getpid().is_init() => {
-            messages::send_connection(socket, namespaces::mount(directory.as_ref())?.as_fd())?;
+            messages::send_descriptor(socket, namespaces::mount(directory.as_ref())?.as_fd())?;
             report(socket, keep(socket, namespaces::MOUNT_POINT.as_ref()));
         }
         [stage, mount_point] if stage == "keep" => {
@@ -105,10 +117,30 @@ fn report(socket: &UnixStream, outcome: io::Result<()>) {
     _ = socket.shutdown(Shutdown::Both);
 }
 
+/// What the end of the first child means.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Expected {
+    #[default]
+    Serving,
+    Stop,
+    ToolSuccess,
+}
+
+#[derive(Default)]
+struct Children {
+    /// The program or the tool, and `--after-start` while that runs.
+    started: Vec<Pid>,
+    expected: Expected,
+}
+
+fn lock(children: &Mutex<Children>) -> MutexGuard<'_, Children> {
+    children.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Runs on the main thread, whose id the view exempts.
 fn keep(socket: &UnixStream, mount_point: &Path) -> io::Result<()> {
     let mut flusher = Flusher::new(mount_point)?;
-    let children = Arc::new(Mutex::new(Vec::new()));
+    let children = Arc::<Mutex<Children>>::default();
     messages::send(socket, &Event::Ready(std::process::id()))?;
     loop {
         match messages::receive(socket)? {
@@ -121,42 +153,70 @@ fn keep(socket: &UnixStream, mount_point: &Path) -> io::Result<()> {
                 messages::send(socket, &Event::Retired)?;
             }
             Request::Start { command: words, uid, gid } => {
-                // Locked first, so that the reaper knows a child that ends at once.
-                let mut started = children.lock().unwrap_or_else(PoisonError::into_inner);
-                let ids = [uid.to_string(), gid.to_string()];
-                started.push(Pid::from_child(&command("exec").args(ids).args(words).process_group(0).spawn()?));
-                if started.len() == 1 {
-                    // For flushes. Only now, so that the program has the limit that the operator has set.
-                    let maximum = process::getrlimit(Resource::Nofile).maximum;
-                    _ = process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-
-                    let socket = socket.try_clone()?;
-                    let children = Arc::clone(&children);
-                    std::thread::Builder::new().spawn(move || report(&socket, reap(&socket, &children)))?;
-                }
+                start(socket, &children, command("exec").args([uid, gid].map(|id| id.to_string())).args(words))?;
+            }
+            Request::StartTool { command: words, uid, gid } => {
+                let [input, output, errors] = messages::receive_stdio(socket)?;
+                let mut tool = command("tool");
+                tool.args([uid, gid].map(|id| id.to_string())).args(words).current_dir(mount_point);
+                lock(&children).expected = Expected::ToolSuccess;
+                start(socket, &children, tool.stdin(input).stdout(output).stderr(errors))?;
+            }
+            Request::Terminate => {
+                let mut children = lock(&children);
+                children.expected = Expected::Stop;
+                // The whole group, because a wrapper script may not pass it on.
+                let signalled = children.started.first().map(|group| process::kill_process_group(*group, Signal::TERM));
+                signalled.transpose().context("the program cannot get SIGTERM; with --user that needs CAP_KILL")?;
             }
         }
     }
 }
 
-/// Reaps orphans too, until the run must end. `children` has the program, and `--after-start` while that runs.
-fn reap(socket: &UnixStream, children: &Mutex<Vec<Pid>>) -> io::Result<()> {
+fn start(socket: &UnixStream, children: &Arc<Mutex<Children>>, command: &mut Command) -> io::Result<()> {
+    // Locked first, so that the reaper knows a child that ends at once.
+    let started = &mut lock(children).started;
+    started.push(Pid::from_child(&command.process_group(0).spawn()?));
+    if started.len() == 1 {
+        // For flushes. Only now, so that the program has the limit that the operator has set.
+        let maximum = process::getrlimit(Resource::Nofile).maximum;
+        _ = process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+
+        let socket = socket.try_clone()?;
+        let children = Arc::clone(children);
+        std::thread::Builder::new().spawn(move || {
+            if let Err(cause) = reap(&socket, &children) {
+                report(&socket, Err(cause));
+            }
+        })?;
+    }
+    Ok(())
+}
+
+/// Reaps orphans too, until all processes have ended as expected. After an error the run must end.
+fn reap(socket: &UnixStream, children: &Mutex<Children>) -> io::Result<()> {
     loop {
-        let Some((child, status)) = process::wait(WaitOptions::empty())? else { continue };
-        let status = ExitStatus::from_raw(status.as_raw());
-        let mut children = children.lock().unwrap_or_else(PoisonError::into_inner);
-        let cause = match children.iter().position(|known| *known == child) {
-            None => continue,
-            Some(0) if status.success() => {
+        let (child, status) = match process::wait(WaitOptions::empty()) {
+            Ok(Some((child, status))) => (child, ExitStatus::from_raw(status.as_raw())),
+            Ok(None) => continue,
+            Err(Errno::CHILD) => return messages::send(socket, &Event::Exited),
+            Err(error) => return Err(error.into()),
+        };
+        let Children { started, expected } = &mut *lock(children);
+        let cause = match (started.iter().position(|known| *known == child), *expected) {
+            (None, _) | (_, Expected::Stop) => continue,
+            (Some(0), Expected::ToolSuccess) if status.success() => continue,
+            (Some(0), Expected::ToolSuccess) => format!("the tool has ended with {status}"),
+            (Some(0), _) if status.success() => {
                 format!("the program has ended with {status}; it must stay in the foreground")
             }
-            Some(0) => format!("the program has ended with {status}"),
-            Some(_) if status.success() => {
-                children.pop();
+            (Some(0), _) => format!("the program has ended with {status}"),
+            (Some(_), _) if status.success() => {
+                started.pop();
                 messages::send(socket, &Event::AfterStartSucceeded)?;
                 continue;
             }
-            Some(_) => format!("--after-start has ended with {status}"),
+            (Some(_), _) => format!("--after-start has ended with {status}"),
         };
         return Err(io::Error::other(cause));
     }

@@ -4,7 +4,9 @@ use super::{
     Context as _, Program, fusermount, keeper,
     messages::{self, Event, Request},
     namespaces,
+    output::Outputs,
     ports::Port,
+    version::find_executable,
 };
 use crate::{
     options::Options,
@@ -12,17 +14,17 @@ use crate::{
     view::View,
 };
 use fuser::{Session, SessionACL};
-use rustix::{
-    fs::{Access, access},
-    process::{getegid, geteuid},
-};
+use rustix::process::{getegid, geteuid};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    env,
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     fs, io,
-    os::{fd::OwnedFd, unix::net::UnixStream},
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::net::UnixStream,
+    },
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 use tokio::process::{Child, Command};
@@ -44,6 +46,13 @@ pub(crate) struct Launcher {
     options: Options,
     named_ports: BTreeSet<String>,
     mounting: Mounting,
+    pub(crate) outputs: Arc<Outputs>,
+}
+
+/// An operator's command, with the operator's standard input, output and error.
+pub(crate) struct Tool {
+    pub(crate) command: Vec<OsString>,
+    pub(crate) stdio: [OwnedFd; 3],
 }
 
 /// A keeper that has mounted. It ends when its socket closes.
@@ -73,7 +82,13 @@ impl Launcher {
         fusermount::clear_abandoned(&directory)?;
 
         // Decided once, so that `{dir}` is the same in each run.
-        let mut launcher = Self { directory, options: options.clone(), named_ports, mounting: Mounting::Namespaces };
+        let mut launcher = Self {
+            directory,
+            options: options.clone(),
+            named_ports,
+            mounting: Mounting::Namespaces,
+            outputs: Arc::default(),
+        };
         let Err(cause) = launcher.mount("") else { return Ok(launcher) };
         // An overloaded machine is no reason for another `{dir}`.
         if cause.kind() == io::ErrorKind::TimedOut {
@@ -91,15 +106,15 @@ impl Launcher {
         Ok(launcher)
     }
 
-    /// Mounts the view, and starts the program of this repository. It may not listen yet. Can be cancelled.
-    pub(crate) async fn start(&self, path: &str, view: &View) -> io::Result<Program> {
+    /// Mounts the view, and starts the program of this repository, or a tool in its place. It may not listen yet. Can be cancelled.
+    pub(crate) async fn start(&self, path: &str, view: &View, tool: Option<Tool>) -> io::Result<Program> {
         let launcher = self.clone();
         let path = path.to_owned();
         let view = view.clone();
-        tokio::task::spawn_blocking(move || launcher.start_blocking(&path, view)).await?
+        tokio::task::spawn_blocking(move || launcher.start_blocking(&path, view, tool)).await?
     }
 
-    fn start_blocking(&self, path: &str, view: View) -> io::Result<Program> {
+    fn start_blocking(&self, path: &str, view: View, tool: Option<Tool>) -> io::Result<Program> {
         let port = Port::reserve()?;
         let address = port.address;
         let mut ports = BTreeMap::from([("port", port)]);
@@ -120,7 +135,13 @@ impl Launcher {
             None => keeper.mount_point.clone().into(),
         };
         let start = |command| Request::Start { command: expand(command, value), uid, gid };
-        messages::send(&keeper.socket, &start(&self.options.command))?;
+        if let Some(Tool { command, stdio }) = tool {
+            let only_dir = |name: &str| if name == "dir" { value(name) } else { format!("{{{name}}}").into() };
+            messages::send(&keeper.socket, &Request::StartTool { command: expand(&command, only_dir), uid, gid })?;
+            stdio.iter().try_for_each(|stream| messages::send_descriptor(&keeper.socket, stream.as_fd()))?;
+        } else {
+            messages::send(&keeper.socket, &start(&self.options.command))?;
+        }
         let after_start = (!self.options.after_start.is_empty()).then(|| start(&self.options.after_start));
         Program::new(keeper, session, view, address, ports.into_values().collect(), after_start)
     }
@@ -136,6 +157,8 @@ impl Launcher {
         let process = {
             let mut command = Command::from(keeper::command(stage));
             quorate_sidecar::withhold_credentials(&mut command);
+            let [output, errors] = self.outputs.capture(path)?;
+            command.stdout(output).stderr(errors);
             // In a group of its own, so that the program outlives Ctrl-C until the sidecar has handed over.
             command.arg(argument).env("QUORATE_PATH", path).stdin(OwnedFd::from(other_end)).process_group(0).spawn()?
         };
@@ -148,13 +171,15 @@ impl Launcher {
             }
             _ => error,
         };
-        let connection = messages::receive_connection(&socket).map_err(name_timeout)?;
+        let connection = messages::receive_descriptor(&socket).map_err(name_timeout)?;
         match messages::receive(&socket).map_err(name_timeout)? {
             Event::Ready(pid) => {
                 Ok((Keeper { process, socket, directory: self.directory.clone(), mount_point, pid }, connection))
             }
             Event::Ended(cause) => Err(io::Error::other(cause)),
-            Event::Flushed(_) | Event::Retired | Event::AfterStartSucceeded => Err(io::ErrorKind::InvalidData.into()),
+            Event::Flushed(_) | Event::Retired | Event::AfterStartSucceeded | Event::Exited => {
+                Err(io::ErrorKind::InvalidData.into())
+            }
         }
     }
 }
@@ -164,12 +189,5 @@ fn check_executable(program: &OsStr) -> io::Result<()> {
     if program.to_string_lossy().contains("{dir}") {
         return Ok(());
     }
-    if program.as_encoded_bytes().contains(&b'/') {
-        return Ok(access(program, Access::EXEC_OK)?);
-    }
-    let search_path = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
-    if env::split_paths(&search_path).any(|directory| access(directory.join(program), Access::EXEC_OK).is_ok()) {
-        return Ok(());
-    }
-    Err(io::Error::other("it is not in $PATH"))
+    find_executable(program).map(drop)
 }

@@ -28,6 +28,14 @@ pub(super) enum Request {
         uid: u32,
         gid: u32,
     },
+    /// In place of a program. Its standard input, output and error follow as descriptors.
+    StartTool {
+        command: Vec<OsString>,
+        uid: u32,
+        gid: u32,
+    },
+    /// Sends the program SIGTERM.
+    Terminate,
     Flush {
         number: u64,
         files: Vec<Ino>,
@@ -44,21 +52,23 @@ pub(super) enum Event {
     Flushed(u64),
     Retired,
     AfterStartSucceeded,
+    /// All processes have ended, after [`Request::Terminate`] or a tool's success. The mount is still there.
+    Exited,
     /// With the cause.
     Ended(String),
 }
 
-pub(super) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
+pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     ciborium::into_writer(message, &mut body).map_err(io::Error::other)?;
     Ok([&(body.len() as u32).to_be_bytes(), body.as_slice()].concat())
 }
 
-pub(super) fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+pub(crate) fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
     socket.write_all(&encode(message)?)
 }
 
-pub(super) fn receive<T: DeserializeOwned>(mut socket: &UnixStream) -> io::Result<T> {
+pub(crate) fn receive<T: DeserializeOwned>(mut socket: &UnixStream) -> io::Result<T> {
     let mut length = [0; 4];
     socket.read_exact(&mut length)?;
     let mut body = buffer(u32::from_be_bytes(length))?;
@@ -76,8 +86,8 @@ fn buffer(length: u32) -> io::Result<Vec<u8>> {
     if length <= FRAME_BYTES_MAX { Ok(vec![0; length as usize]) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-pub(super) fn send_connection(socket: &UnixStream, connection: BorrowedFd) -> io::Result<()> {
-    let descriptors = [connection];
+pub(crate) fn send_descriptor(socket: &UnixStream, descriptor: BorrowedFd) -> io::Result<()> {
+    let descriptors = [descriptor];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(&descriptors));
@@ -85,7 +95,7 @@ pub(super) fn send_connection(socket: &UnixStream, connection: BorrowedFd) -> io
     Ok(())
 }
 
-pub(super) fn receive_connection(socket: &UnixStream) -> io::Result<OwnedFd> {
+pub(crate) fn receive_descriptor(socket: &UnixStream) -> io::Result<OwnedFd> {
     let mut first = [0];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -93,12 +103,16 @@ pub(super) fn receive_connection(socket: &UnixStream) -> io::Result<OwnedFd> {
         net::recvmsg(socket, &mut [IoSliceMut::new(&mut first)], &mut control, net::RecvFlags::CMSG_CLOEXEC)
     })?;
     if let Some(RecvAncillaryMessage::ScmRights(mut descriptors)) = control.drain().next()
-        && let Some(connection) = descriptors.next()
+        && let Some(descriptor) = descriptors.next()
     {
-        return Ok(connection);
+        return Ok(descriptor);
     }
     if received.bytes == 0 {
         return Err(io::Error::other("the keeper process has ended"));
     }
     Err(io::Error::other(io::read_to_string(io::Read::chain(first.as_slice(), socket))?))
+}
+
+pub(crate) fn receive_stdio(socket: &UnixStream) -> io::Result<[OwnedFd; 3]> {
+    Ok([receive_descriptor(socket)?, receive_descriptor(socket)?, receive_descriptor(socket)?])
 }

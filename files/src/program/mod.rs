@@ -7,12 +7,16 @@ pub(crate) mod flush;
 mod fusermount;
 mod keeper;
 mod launcher;
-mod messages;
+pub(crate) mod messages;
 mod namespaces;
+mod output;
 mod ports;
+mod version;
 
 pub use keeper::run_keeper;
-pub(crate) use launcher::Launcher;
+pub(crate) use launcher::{Launcher, Tool};
+pub(crate) use output::Outputs;
+pub(crate) use version::Versions;
 
 use crate::view::View;
 use launcher::Keeper;
@@ -68,6 +72,7 @@ struct State {
     /// The number of batches of files that were retired.
     retired: u64,
     has_after_start_succeeded: bool,
+    has_exited: bool,
     /// The first cause.
     ended: Option<String>,
     is_cleaned_up: bool,
@@ -125,6 +130,16 @@ impl Program {
     pub(crate) async fn after_start(&self) -> io::Result<()> {
         let Some(request) = self.after_start.clone() else { return Ok(()) };
         self.request(request, |state| state.has_after_start_succeeded).await
+    }
+
+    /// Sends SIGTERM, and returns when all its processes have ended.
+    pub(crate) async fn terminate(&self) -> io::Result<()> {
+        self.request(Request::Terminate, |state| state.has_exited).await
+    }
+
+    /// For a tool: returns when it has succeeded, and all its processes have ended.
+    pub(crate) async fn until_exited(&self) {
+        _ = self.state.subscribe().wait_for(|state| state.has_exited).await;
     }
 
     /// Returns when the view has all that the program wrote to shared mappings before this call (rule 15).
@@ -198,6 +213,7 @@ async fn exchange(
                 Event::Flushed(number) => state.send_modify(|state| state.flushed = state.flushed.max(number)),
                 Event::Retired => state.send_modify(|state| state.retired += 1),
                 Event::AfterStartSucceeded => state.send_modify(|state| state.has_after_start_succeeded = true),
+                Event::Exited => state.send_modify(|state| state.has_exited = true),
                 Event::Ended(cause) => return Ok(cause),
                 Event::Ready(_) => {}
             }

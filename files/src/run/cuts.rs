@@ -35,6 +35,11 @@ impl Cuts {
         Ok(cuts)
     }
 
+    /// Whether any cut has followed the opening.
+    pub(super) fn has_cut(&self) -> bool {
+        self.sequence > 1
+    }
+
     /// With the route that the node has got last.
     pub(super) fn primary(&self) -> Primary {
         self.primary.borrow().clone()

@@ -31,7 +31,7 @@ pub(super) struct Driver<'a> {
 impl<'a> Driver<'a> {
     pub(super) async fn drive(&mut self, settle: Duration) -> Result<Infallible, End> {
         let began = Instant::now();
-        let mut gate = Gate::new(Timestamp::default(), settle, self.view.began_empty());
+        let mut gate = Gate::new(Timestamp::default(), settle);
         if let Some(elapsed) = self.image.since_restore() {
             gate.set_restored(elapsed);
         }

@@ -1,10 +1,23 @@
 //! The repositories that this node leads. A **lead** is one election of this node, with a task that starts one run after the other
 //! (rules 13 and 14). Any route begins one: only the engine knows whether its election is the latest.
 
-use super::{End, OPEN_TIMEOUT, Run, Runner};
-use crate::gate::restarts::{Next, Restarts};
+use super::{
+    End, Job, OPEN_TIMEOUT, Run, Runner, handover_max,
+    plans::{Plans, ToolFailure, ToolOrder},
+    ticket::Phase,
+};
+use crate::{
+    gate::restarts::{Next, Restarts},
+    program::Tool,
+};
+use futures_util::{
+    FutureExt as _,
+    future::{OptionFuture, join_all},
+};
 use quorate::rules::{
     backoff::Backoff,
+    epoch::Epoch,
+    ids::RepositoryId,
     sidecar::{ProgramRun, ProgramState},
 };
 use quorate_sidecar::{
@@ -20,7 +33,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::watch,
+    sync::{oneshot, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
 
@@ -28,6 +41,12 @@ use tokio::{
 const RETRY: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_secs(1));
 /// How long a failure is reported after the node has handed over.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);
+/// More than the rest of a sidecar's stop takes.
+const STOP_MAX: Duration = Duration::from_secs(60);
+const TOOL_RUNS: &str = "an operator's tool runs in its directory";
+/// Follows the cause of a failed start, if that has forced a cut.
+const START_HAS_CUT: &str =
+    "This start has changed the replicated files, because it wrote over 64 MiB or runs with --fsync wait";
 
 #[derive(Clone)]
 enum State {
@@ -42,6 +61,22 @@ struct Lead {
     primary: watch::Sender<Primary>,
     /// Closed when the task has ended.
     state: watch::Receiver<State>,
+    plans: Arc<Plans>,
+}
+
+impl Lead {
+    /// Holds new writes for this time. The result returns when a change of the primary would interrupt nothing that it must wait for.
+    fn prepare_change(&self, within: Duration) -> impl Future<Output = ()> + use<> {
+        self.plans.expect_change(within);
+        let mut state = self.state.clone();
+        async move {
+            let State::Running(run) = state.borrow_and_update().clone() else { return };
+            tokio::select! {
+                () = run.until_phase(|phase| phase == Phase::Finished || within.is_zero()) => {}
+                _ = state.changed() => {}
+            }
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -64,11 +99,15 @@ impl Repository {
         self.leads.retain(|lead| lead.state.has_changed().is_ok());
     }
 
+    fn latest(&self) -> Option<&Lead> {
+        self.leads.iter().max_by_key(|lead| lead.claim.epoch)
+    }
+
     /// `None`: there is nothing to remember.
     fn report(&self, path: &str) -> Option<ProgramRun> {
-        let (claim, state) = match self.leads.iter().max_by_key(|lead| lead.claim.epoch) {
+        let (claim, state) = match self.latest() {
             Some(lead) => match &*lead.state.borrow() {
-                State::Running(run) if run.end.get().is_none() => (&lead.claim, ProgramState::Running),
+                State::Running(run) if run.takes(false) => (&lead.claim, ProgramState::Running),
                 State::Starting | State::Running(_) => (&lead.claim, ProgramState::Starting),
                 State::Stopped(_) => (&lead.claim, ProgramState::Stopped),
             },
@@ -78,7 +117,8 @@ impl Repository {
             }
         };
         let failure = self.failure.as_ref().filter(|failure| failure.claim.repository == claim.repository);
-        let failure = failure.map(|failure| failure.why.clone());
+        let tool = self.latest().filter(|lead| lead.plans.is_tool_running()).map(|_| TOOL_RUNS.to_owned());
+        let failure = tool.or_else(|| failure.map(|failure| failure.why.clone()));
         Some(ProgramRun { repository: claim.repository, path: path.to_owned(), epoch: claim.epoch, state, failure })
     }
 }
@@ -99,20 +139,64 @@ impl Leads {
         self.repositories.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts the program if necessary. The result waits until it serves.
-    pub(crate) fn wake(self: &Arc<Self>, primary: Primary) -> impl Future<Output = Result<Arc<Run>, Error>> + use<> {
+    /// Starts the program if necessary. The result waits until it takes such a call.
+    pub(crate) fn wake(
+        self: &Arc<Self>,
+        primary: Primary,
+        is_write: bool,
+    ) -> impl Future<Output = Result<Arc<Run>, Error>> + use<> {
         let mut state = self.find_or_begin(primary);
         async move {
             loop {
-                match &*state.borrow_and_update() {
-                    State::Running(run) if run.end.get().is_none() => return Ok(Arc::clone(run)),
-                    State::Starting | State::Running(_) => {}
+                let holding = match &*state.borrow_and_update() {
+                    State::Running(run) if run.takes(is_write) => return Ok(Arc::clone(run)),
+                    State::Running(run) if run.end.get().is_none() => Some(Arc::clone(run)),
+                    State::Starting | State::Running(_) => None,
                     State::Stopped(End::Fenced(by)) => return Err(Error::Refused(Refusal::Fenced(by.clone()))),
                     State::Stopped(end) => return Err(Error::NotRunning(end.to_string())),
+                };
+                let resumed = holding.as_ref().map(|run| run.until_phase(|phase| phase.takes(is_write)));
+                tokio::select! {
+                    changed = state.changed() => changed.map_err(|_| Error::NotRunning(End::Stopped.to_string()))?,
+                    Some(()) = OptionFuture::from(resumed) => {}
                 }
-                state.changed().await.map_err(|_| Error::NotRunning(End::Stopped.to_string()))?;
             }
         }
+    }
+
+    /// The result returns when the primary may change.
+    pub(crate) fn prepare_change(
+        &self,
+        repository: RepositoryId,
+        epoch: Epoch,
+        within: Duration,
+    ) -> impl Future<Output = ()> + use<> {
+        let repositories = self.repositories();
+        let mut leads = repositories.values().flat_map(|repository| &repository.leads);
+        let lead = leads.find(|lead| (lead.claim.repository, lead.claim.epoch) == (repository, epoch));
+        OptionFuture::from(lead.map(|lead| lead.prepare_change(within))).map(drop)
+    }
+
+    /// The same for all repositories, and for good.
+    pub(crate) fn prepare_stop(&self) -> impl Future<Output = ()> + use<> {
+        let limit = handover_max(&self.runner.options);
+        let repositories = self.repositories();
+        let leads = repositories.values().flat_map(|repository| &repository.leads);
+        timeout(limit, join_all(leads.map(|lead| lead.prepare_change(limit + STOP_MAX)))).map(drop)
+    }
+
+    /// Stops the program, runs the tool in its place, and starts it again. Dropping the result kills the tool.
+    pub(crate) async fn run_tool(&self, path: &str, tool: Tool) -> Result<(), ToolFailure> {
+        let (reply, outcome) = oneshot::channel();
+        let plans = self.repositories().get_mut(path).and_then(|repository| {
+            repository.forget_ended();
+            Some(Arc::clone(&repository.latest()?.plans))
+        });
+        let not_primary = || ToolFailure::without_effect(format!("this node is not the primary of {path:?}"));
+        if !plans.ok_or_else(not_primary)?.order_tool(ToolOrder { tool, reply }) {
+            return Err(ToolFailure::without_effect("another tool runs there"));
+        }
+        outcome.await.map_err(|_| not_primary())?
     }
 
     fn find_or_begin(self: &Arc<Self>, primary: Primary) -> watch::Receiver<State> {
@@ -130,11 +214,17 @@ impl Leads {
             primary: watch::Sender::new(primary.clone()),
             state: watch::Sender::new(State::Starting),
             restarts: Arc::clone(&repository.restarts),
+            plans: Arc::default(),
             is_stopping: self.is_stopping.subscribe(),
         };
         let state = task.state.subscribe();
         let claim = primary.claim().clone();
-        repository.leads.push(Lead { claim, primary: task.primary.clone(), state: state.clone() });
+        repository.leads.push(Lead {
+            claim,
+            primary: task.primary.clone(),
+            state: state.clone(),
+            plans: Arc::clone(&task.plans),
+        });
         primary.spawn(task.lead());
         state
     }
@@ -169,6 +259,7 @@ struct Task {
     primary: watch::Sender<Primary>,
     state: watch::Sender<State>,
     restarts: Arc<tokio::sync::Mutex<Restarts>>,
+    plans: Arc<Plans>,
     is_stopping: watch::Receiver<bool>,
 }
 
@@ -186,6 +277,8 @@ impl Task {
                 self.state.send_replace(State::Stopped(end));
             }
             if is_last {
+                // An operator may wait for this tool.
+                drop(self.plans.next_tool());
                 return;
             }
             sleep(retry.pause()).await;
@@ -217,26 +310,39 @@ impl Task {
             }
         });
 
+        while let Some(order) = self.plans.next_tool() {
+            let end = self.run_tool(order, &mut revoked).await;
+            if !matches!(end, End::Planned | End::Crashed(_)) {
+                return Err(end);
+            }
+        }
         let is_recent = |failure: &Failure| failure.retry_at > Instant::now();
         if let Some(Failure { why, retry_at, .. }) = self.failure().filter(is_recent) {
             self.state.send_replace(State::Stopped(End::Failed(why)));
             tokio::select! {
                 end = &mut revoked => return Err(end),
+                () = self.plans.until_tool() => return Err(End::Planned),
                 () = sleep_until(retry_at) => {}
             }
         }
 
         self.state.send_replace(State::Starting);
+        tokio::select! {
+            end = &mut revoked => return Err(end),
+            () = self.plans.until_no_change() => {}
+        }
         let path = &*self.path;
         let began = Instant::now();
         let mut served_since = None;
-        let on_ready = |run| {
+        let mut has_cut = false;
+        let mut on_ready = |run| {
             tracing::info!(path, epoch = %primary.claim().epoch, took = ?began.elapsed(), "the program serves");
             served_since = Some(Instant::now());
             self.leads.forget_failure(path);
             self.state.send_replace(State::Running(run));
         };
-        let Err(end) = self.leads.runner.run(self.primary.subscribe(), revoked, on_ready).await;
+        let job = Job::Program(&self.plans, &mut on_ready);
+        let Err(end) = self.leads.runner.run(self.primary.subscribe(), revoked, job, &mut has_cut).await;
         self.state.send_replace(State::Starting);
 
         if let Some(since) = served_since {
@@ -245,12 +351,40 @@ impl Task {
         }
         match &end {
             End::Crashed(why) if served_since.is_some() => self.fail(why, restarts.after_crash()),
+            End::Crashed(why) | End::Failed(why) if served_since.is_none() && has_cut => {
+                self.fail(&format!("{why}. {START_HAS_CUT}"), restarts.after_failure());
+            }
             End::Crashed(why) | End::Failed(why) => self.fail(why, restarts.after_failure()),
             // Another node would do no better, so this does not count towards a handover.
             End::Lost(_) => self.fail(&end.to_string(), Next::Restart),
             why => tracing::info!(path, %why, "a run of the program has ended"),
         }
         Err(end)
+    }
+
+    /// A failed tool ends as [`End::Crashed`].
+    async fn run_tool(&self, ToolOrder { tool, mut reply }: ToolOrder, revoked: impl Future<Output = End>) -> End {
+        let path = &*self.path;
+        tracing::info!(path, "{TOOL_RUNS}");
+        self.state.send_replace(State::Starting);
+        let revoked = async {
+            tokio::select! {
+                end = revoked => end,
+                () = reply.closed() => End::Crashed("the operator has left".to_owned()),
+            }
+        };
+        let mut may_have_changed = false;
+        let Err(end) =
+            self.leads.runner.run(self.primary.subscribe(), revoked, Job::Tool(tool), &mut may_have_changed).await;
+        _ = reply.send(if matches!(end, End::Planned) {
+            tracing::info!(path, "a tool has succeeded, and its changes are replicated");
+            self.leads.forget_failure(path);
+            Ok(())
+        } else {
+            tracing::warn!(path, why = %end, may_have_changed, "a tool has failed");
+            Err(ToolFailure { why: end.to_string(), may_have_changed })
+        });
+        end
     }
 
     fn fail(&self, why: &str, next: Next) {

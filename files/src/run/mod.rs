@@ -5,36 +5,42 @@
 //! | `leads` | which repositories this node leads; starts their runs, one after the other |
 //! | `driver`, `ticket` | the gate's I/O; the side of the calls |
 //! | `cuts` | submits cuts to the engine |
+//! | `plans` | gives way to a planned change, or to an operator's tool |
 //! | `probe` | whether the program is ready, and whether it hangs |
 
 mod cuts;
 mod driver;
 mod leads;
+mod plans;
 mod probe;
 #[cfg(test)]
 mod tests;
 mod ticket;
 
 pub(crate) use leads::Leads;
+pub use plans::ToolFailure;
+pub(crate) use plans::handover_max;
 pub(crate) use ticket::{Run, Ticket};
 
 use crate::{
     gate::Input,
     image::{Images, Reader},
-    options::Options,
-    program::{Launcher, Program},
+    options::{Fsync, Options},
+    program::{Launcher, Program, Tool, Versions},
     view::{Loss, View},
 };
 use cuts::Cuts;
 use driver::Driver;
 use futures_util::stream::FuturesUnordered;
+use plans::Plans;
+use quorate::rules::epoch::Epoch;
 use quorate_sidecar::{
     Error, connect,
     front::Primary,
     protocol::{Claim, Refusal},
 };
 use std::{collections::HashMap, convert::Infallible, io, sync::Arc, time::Duration};
-use ticket::Event;
+use ticket::{Event, Phase};
 use tokio::{
     sync::{Semaphore, watch},
     time::timeout,
@@ -62,6 +68,8 @@ enum End {
     Lost(Loss),
     #[error("the sidecar stops")]
     Stopped,
+    #[error("the program was stopped as planned")]
+    Planned,
     /// The program has ended, or hangs.
     #[error("{0}")]
     Crashed(String),
@@ -91,33 +99,47 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     quorate::elsewhere(work).await?
 }
 
+/// What a run is for.
+enum Job<'a> {
+    /// The function is called when the program serves.
+    Program(&'a Plans, &'a mut (dyn FnMut(Arc<Run>) + Send)),
+    Tool(Tool),
+}
+
 /// What the runs of a node share.
 pub(crate) struct Runner {
     options: Options,
     images: Arc<Images>,
     launcher: Launcher,
+    versions: Arc<Versions>,
     programs: Semaphore,
 }
 
 impl Runner {
-    pub(crate) fn new(options: Options, images: Arc<Images>, launcher: Launcher) -> Self {
-        Self { options, images, launcher, programs: Semaphore::new(PROGRAMS_MAX) }
+    pub(crate) fn new(options: Options, images: Arc<Images>, launcher: Launcher, versions: Arc<Versions>) -> Self {
+        Self { options, images, launcher, versions, programs: Semaphore::new(PROGRAMS_MAX) }
     }
 
-    /// Calls `on_ready` when the program serves. Returns after its processes have ended, so end it by `revoked`.
+    /// Returns after its processes have ended, so end it by `revoked`. Sets `has_cut` if it may have changed the replicated files.
     async fn run(
         &self,
         primary: watch::Receiver<Primary>,
         revoked: impl Future<Output = End>,
-        on_ready: impl FnOnce(Arc<Run>),
+        job: Job<'_>,
+        has_cut: &mut bool,
     ) -> Result<Infallible, End> {
+        let epoch = primary.borrow().claim().epoch;
+        let (serving, tool) = match job {
+            Job::Program(plans, on_ready) => (Some((plans, on_ready)), None),
+            Job::Tool(tool) => (None, Some(tool)),
+        };
         let too_many = |_| End::Failed(format!("the node runs {PROGRAMS_MAX} programs, and no more are allowed"));
         let _permit = self.programs.try_acquire().map_err(too_many)?;
         let mut revoked = std::pin::pin!(revoked);
         let (cuts, image, view, program) = tokio::select! {
             biased;
             end = &mut revoked => return Err(end),
-            started = self.start(primary) => started?,
+            started = self.start(primary, tool) => started?,
         };
 
         let address = format!("tcp://{}", program.address()).parse().map_err(io::Error::other)?;
@@ -131,13 +153,29 @@ impl Runner {
             waiting: HashMap::new(),
             work: FuturesUnordered::new(),
         };
+        let work = async {
+            let Some((plans, on_ready)) = serving else {
+                program.until_exited().await;
+                return plans::stop(&run, &program, None).await;
+            };
+            tokio::select! {
+                started = self.until_ready(&run, &program, epoch) => started?,
+                () = plans.until_tool() => return Ok(()),
+            }
+            on_ready(Arc::clone(&run));
+            tokio::select! {
+                end = self.until_hanging(&run, &view) => Err(end),
+                () = plans.until_stop(&run, &self.options) => Ok(()),
+            }?;
+            plans::stop(&run, &program, self.options.stop_timeout).await
+        };
         let end = tokio::select! {
             biased;
             end = revoked => end,
             () = run.image.until_expired() => End::Replaced,
             why = program.until_ended() => End::Crashed(why),
             error = program.retire_idle_files() => End::Crashed(error.to_string()),
-            Err(end) = self.watch(&run, &program, &view, on_ready) => end,
+            ended = work => ended.err().unwrap_or(End::Planned),
             Err(end) = driver.drive(self.options.settle) => end,
         };
         let end = match (end, view.last_refusal()) {
@@ -146,34 +184,36 @@ impl Runner {
         };
 
         _ = run.end.set(end.clone());
+        *has_cut = driver.cuts.has_cut();
         drop(driver);
         program.kill().await;
         Err(end)
     }
 
-    async fn start(&self, primary: watch::Receiver<Primary>) -> Result<(Cuts, Reader, View, Program), End> {
+    async fn start(
+        &self,
+        primary: watch::Receiver<Primary>,
+        tool: Option<Tool>,
+    ) -> Result<(Cuts, Reader, View, Program), End> {
         let path = Arc::clone(primary.borrow().path());
         let cuts = timeout(OPEN_TIMEOUT, Cuts::open(primary)).await.map_err(|_| End::NoQuorum)??;
         let open_view = {
             let images = Arc::clone(&self.images);
             let path = Arc::clone(&path);
-            let (run, fsync) = (cuts.run, self.options.fsync);
+            let run = cuts.run;
+            // A tool acts on no other system, and its changes count only as a whole.
+            let fsync = if tool.is_some() { Fsync::Defer } else { self.options.fsync };
             move || images.reader(&path, run).and_then(|image| Ok((View::open(image.clone(), fsync)?, image)))
         };
         let (view, image) = blocking(open_view).await?;
-        let program = self.launcher.start(&path, &view).await?;
+        let program = self.launcher.start(&path, &view, tool).await?;
         Ok((cuts, image, view, program))
     }
 
-    /// Waits until the program serves, and then until it hangs.
-    async fn watch(
-        &self,
-        run: &Arc<Run>,
-        program: &Program,
-        view: &View,
-        on_ready: impl FnOnce(Arc<Run>),
-    ) -> Result<Infallible, End> {
-        let Options { start_timeout, hang_timeout, .. } = self.options;
+    async fn until_ready(&self, run: &Run, program: &Program, epoch: Epoch) -> Result<(), End> {
+        let versions = Arc::clone(&self.versions);
+        let version = tokio::task::spawn_blocking(move || (versions.installed(), versions));
+        let start_timeout = self.options.start_timeout;
         let mut obstacle = "";
         let started = async {
             probe::until_ready(program.address(), &run.service, &mut obstacle).await;
@@ -186,10 +226,20 @@ impl Runner {
         };
         started?;
         _ = run.events.send(Event::Input(Input::Ready));
-        on_ready(Arc::clone(run));
+        run.phase.send_replace(Phase::Serving);
+        // No call waits for a large executable to be read.
+        tokio::spawn(async move {
+            if let Ok((version, versions)) = version.await {
+                _ = quorate::elsewhere(move || versions.record_served(version, epoch)).await;
+            }
+        });
+        Ok(())
+    }
 
+    async fn until_hanging(&self, run: &Run, view: &View) -> End {
+        let hang_timeout = self.options.hang_timeout;
         let is_excused = || view.take_has_waited() || run.last_response.is_within(hang_timeout / 2);
         probe::until_silent(&run.service, hang_timeout, is_excused).await;
-        Err(End::Crashed(format!("the program has not responded for {hang_timeout:?}; see --hang-timeout")))
+        End::Crashed(format!("the program has not responded for {hang_timeout:?}; see --hang-timeout"))
     }
 }

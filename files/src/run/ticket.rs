@@ -18,7 +18,7 @@ use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicU64, Ordering},
 };
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
 
 /// The connections to the program.
@@ -30,6 +30,29 @@ pub(super) enum Event {
     Input(Input),
 }
 
+/// Which calls a run takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Starting,
+    Serving,
+    /// New writes wait, while the running ones finish.
+    Finishing,
+    /// New writes wait, and the primary may change.
+    Finished,
+    /// All calls have ended, or wait for the next run.
+    Stopping,
+}
+
+impl Phase {
+    pub(super) fn takes(self, is_write: bool) -> bool {
+        match self {
+            Self::Serving => true,
+            Self::Finishing | Self::Finished => !is_write,
+            Self::Starting | Self::Stopping => false,
+        }
+    }
+}
+
 /// One start of a repository's program.
 pub(crate) struct Run {
     pub(super) service: Service,
@@ -38,6 +61,9 @@ pub(crate) struct Run {
     pub(super) events: mpsc::UnboundedSender<Event>,
     calls: AtomicU64,
     pub(crate) last_response: LastResponse,
+    pub(super) phase: watch::Sender<Phase>,
+    /// Each write for which a planned change waits has a receiver.
+    pub(super) writes: watch::Sender<()>,
     /// Set before `events` closes.
     pub(super) end: OnceLock<End>,
 }
@@ -52,14 +78,42 @@ impl Run {
                 events,
                 calls: AtomicU64::new(0),
                 last_response: LastResponse::default(),
+                phase: watch::Sender::new(Phase::Starting),
+                writes: watch::Sender::default(),
                 end: OnceLock::new(),
             }),
             receiver,
         )
     }
 
+    /// Returns when its calls must end.
     pub(crate) async fn until_ended(&self) {
-        self.events.closed().await;
+        tokio::select! {
+            () = self.events.closed() => {}
+            () = self.until_phase(|phase| phase == Phase::Stopping) => {}
+        }
+    }
+
+    pub(super) async fn until_phase(&self, is_reached: impl Fn(Phase) -> bool) {
+        _ = self.phase.subscribe().wait_for(|phase| is_reached(*phase)).await;
+    }
+
+    pub(super) fn takes(&self, is_write: bool) -> bool {
+        self.end.get().is_none() && self.phase.borrow().takes(is_write)
+    }
+
+    /// Returns when all that its processes have written is confirmed, as for a response. Never returns if the run ends first.
+    pub(super) async fn until_replicated(&self) {
+        let call = self.next_call();
+        let (reply, verdict) = oneshot::channel();
+        _ = self.events.send(Event::Asked { call, input: Input::Output(call), reply });
+        if verdict.await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    fn next_call(&self) -> CallId {
+        CallId(self.calls.fetch_add(1, Ordering::Relaxed))
     }
 
     /// The error of a call that the program had received when the run ended.
@@ -91,13 +145,23 @@ pub(crate) struct Ticket {
     run: Arc<Run>,
     call: CallId,
     stage: Stage,
+    /// While a planned change waits for it.
+    awaited: Option<watch::Receiver<()>>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Ticket {
     pub(crate) fn new(run: Arc<Run>, permit: OwnedSemaphorePermit) -> Self {
-        let call = CallId(run.calls.fetch_add(1, Ordering::Relaxed));
-        Self { run, call, stage: Stage::Free, _permit: permit }
+        Self { call: run.next_call(), run, stage: Stage::Free, awaited: None, _permit: permit }
+    }
+
+    /// Makes a planned change wait until the first part of the response is delivered. A stream that has begun may never end.
+    pub(crate) fn delay_changes(&mut self) {
+        self.awaited = Some(self.run.writes.subscribe());
+    }
+
+    pub(crate) fn note_delivered(&mut self) {
+        self.awaited = None;
     }
 
     pub(crate) fn run(&self) -> &Arc<Run> {

@@ -54,7 +54,6 @@ pub(crate) use crate::gate::Pending;
 pub(crate) struct View {
     image: Reader,
     fsync: Fsync,
-    began_empty: bool,
     state: Arc<Mutex<State>>,
 }
 
@@ -94,7 +93,6 @@ impl View {
     /// Blocks.
     pub(crate) fn open(image: Reader, fsync: Fsync) -> io::Result<Self> {
         let tree = image.tree()?;
-        let began_empty = tree.is_empty();
         let state = State {
             files: Files::new(tree),
             gaps: watch::Sender::default(),
@@ -108,12 +106,7 @@ impl View {
             taken_syncs: Vec::new(),
             pending_syncs: Vec::new(),
         };
-        Ok(Self { image, fsync, began_empty, state: Arc::new(Mutex::new(state)) })
-    }
-
-    /// Whether the image had no files when the view was opened.
-    pub(crate) fn began_empty(&self) -> bool {
-        self.began_empty
+        Ok(Self { image, fsync, state: Arc::new(Mutex::new(state)) })
     }
 
     /// For the view's only mount. All files belong to this user and group.

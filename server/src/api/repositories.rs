@@ -14,13 +14,14 @@ use crate::{
     target,
 };
 use actix_web::{HttpRequest, HttpResponse, web};
+use futures_util::future::join_all;
 use quorate::{
     Error, Supervisor,
     messages::election::PrimaryAnswer,
     rules::{
         cache::lookup::{self, Freshness},
         election::{Decision, NoCandidate, Primary, Target, decide_without_electing},
-        ids::Storage,
+        ids::{NodeId, Storage},
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -185,7 +186,7 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
             .map(|(_, found)| sentence(found))
             .chain(slow.map(slow_sentence))
             .chain(doubts(&snapshot.facts, &details))
-            .chain(programs::sentences(snapshot.facts.repository, &details));
+            .chain(programs::sentences(&snapshot.facts, &details));
         let sidecars = supervisor.has_sidecars(of).then(|| sentences.collect());
         let (state, voter) = (supervisor.repository_state(&snapshot.facts).await, supervisor.voter());
         let mut explained =
@@ -198,6 +199,34 @@ pub(super) async fn explain<C: Clone + Send + Sync + 'static>(
             explained.explanation.fixes.extend(first_import_advice(&snapshot.facts, &reports));
         }
         Ok(explained)
+    });
+    read.await
+}
+
+/// The last lines of a repository's program, on each node that has a replica.
+pub(super) async fn output<C: Clone + Send + Sync + 'static>(
+    api: web::Data<Api<C>>,
+    request: HttpRequest,
+    wanted: web::Query<Lookup>,
+) -> Answered {
+    api.admit(&request, Role::Admin)?;
+    let target = wanted.target(&api.supervisor)?;
+    let read = api.read_or_refuse(&request, move |supervisor| async move {
+        let facts = supervisor.repository(&target).await?.facts;
+        if !supervisor.replicates_files(&facts.virtual_storage) {
+            return Err(Refusal::conflict(format!(
+                "only sidecars with --files run programs, and {} has none",
+                facts.virtual_storage
+            )));
+        }
+        let ask = async |storage: Storage| {
+            let node = NodeId::new(facts.virtual_storage.clone(), storage.clone());
+            let lines = supervisor.program_output(&node, facts.relative_path.as_str()).await;
+            let error = lines.as_ref().err().map(ToString::to_string);
+            model::ProgramOutput { node: storage.to_string(), lines: lines.unwrap_or_default(), error }
+        };
+        let hosts: Vec<_> = facts.replicas.iter().map(|replica| replica.storage.clone()).collect();
+        Ok(join_all(hosts.into_iter().map(ask)).await)
     });
     read.await
 }

@@ -5,7 +5,7 @@ use super::{
     repositories, snapshots,
 };
 use crate::{
-    model::{CompletedBackup, PlacementRequest, ReplicaRemoval, Resync, Verification, ZoneRequest},
+    model::{CompletedBackup, PlacementRequest, ReplicaRemoval, Resync, Trial, Verification, ZoneRequest},
     operations::OperationRequest,
     probes::{self, Probed},
     refusal::{self, Refusal},
@@ -37,6 +37,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
             .service(at("/repositories/by-path", get().to(lists::by_path::<C>)))
             .service(at("/primary", get().to(repositories::primary::<C>)))
             .service(at("/explain", get().to(repositories::explain::<C>)))
+            .service(at("/output", get().to(repositories::output::<C>)))
             .service(at("/lookup", web::post().to(repositories::lookup::<C>)))
             .service(at("/replica", web::post().to(repositories::replica::<C>)))
             .service(at("/acknowledge", web::post().to(repositories::acknowledge::<C>)))
@@ -58,6 +59,7 @@ impl<C: Clone + Send + Sync + 'static> Api<C> {
             .service(at("/removals", web::post().to(operations::start::<C, ReplicaRemoval>)))
             .service(at("/resyncs", web::post().to(operations::start::<C, Resync>)))
             .service(at("/verifications", web::post().to(operations::start::<C, Verification>)))
+            .service(at("/trials", web::post().to(operations::start::<C, Trial>)))
             .service(at("/zones", web::post().to(operations::start::<C, ZoneRequest>)))
             .service(at("/events", web::get().to(events::stream::<C>)))
             .service(at("/openapi.json", get().to(openapi::document)))

@@ -70,7 +70,7 @@ impl Dev {
         let is_plain = self.sidecar || (command.is_empty() && !self.library);
         let nodes = if self.files.files {
             // A wrong command is reported before anything starts.
-            self.files.mode(command.iter().map(Into::into).collect())?;
+            self.files.mode(command.iter().map(Into::into).collect(), None)?;
             Nodes::Files { flags: self.files.arguments(), start_timeout: self.files.start_timeout }
         } else if is_plain {
             Nodes::Sidecars(flags)

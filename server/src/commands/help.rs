@@ -5,8 +5,11 @@ use clap::Command;
 const TASKS: &[(&str, &str)] = &[
     ("Set up and run", "dev init serve sidecar config token migrate settings"),
     ("See what is going on", "status check nodes node supervisors history events what-if"),
-    ("Work with repositories and backups", "repo primary explain verify replication-factor"),
-    ("Do maintenance, and move primaries", "drain undrain switchover balance priority clear-penalty pause resume"),
+    ("Work with repositories and backups", "repo primary explain output exec verify replication-factor"),
+    (
+        "Do maintenance, and move primaries",
+        "drain undrain trial switchover balance priority clear-penalty pause resume",
+    ),
     ("Grow and shrink", "add-node zone rebalance moves cancel-moves decommission remove-node remove-supervisor"),
     ("Recover from a loss", "dataloss accept-dataloss repair recover"),
     ("Set up your shell", "completions man"),

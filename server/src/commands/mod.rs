@@ -13,6 +13,7 @@ mod decommission;
 mod dev;
 mod drain;
 mod events;
+mod exec;
 mod explain;
 mod help;
 mod history;
@@ -22,6 +23,7 @@ mod migrate;
 mod moves;
 mod node;
 mod nodes;
+mod output;
 mod pause;
 mod primary;
 mod priority;
@@ -46,6 +48,7 @@ mod storage;
 mod supervisors;
 mod switchover;
 mod token_create;
+mod trial;
 mod undrain;
 mod verify;
 mod what_if;
@@ -111,6 +114,7 @@ commands! {
     supervisors => Supervisors,
     primary => Primary,
     explain => Explain,
+    output => Output,
     history => History,
     dataloss => Dataloss,
     what_if => WhatIf,
@@ -122,6 +126,8 @@ commands! {
     switchover => Switchover,
     drain => Drain,
     undrain => Undrain,
+    trial => Trial,
+    exec => Exec,
     pause => Pause,
     resume => Resume,
     balance => Balance,

@@ -42,6 +42,9 @@ impl Node {
 
 fn describe(programs: &Programs) -> String {
     let mut text = "It replicates files, and runs the programs of its primaries.\n".to_owned();
+    if let Some((executable, fingerprint)) = programs.executable.as_ref().zip(programs.fingerprint.as_ref()) {
+        text += &format!("It starts {}, with the fingerprint {}.\n", plain(executable), plain(fingerprint));
+    }
     for run in &programs.runs {
         let why = run.failure.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         text += &format!("  {}\n", plain(&format!("{} is {}{why}", run.path, run.state)));

@@ -39,6 +39,9 @@ pub(super) struct Sidecar {
     /// Where the service listens: unix:///PATH or tcp://HOST:PORT. Nothing else may reach it. Required without --files
     #[arg(long, value_name = "ADDRESS", required_unless_present = "files", conflicts_with = "FilesFlags")]
     service: Option<NodeAddress>,
+    /// The version of the service. Replicas compare responses and data only within a version. With --files: a part of the program's fingerprint
+    #[arg(long, value_name = "TEXT", value_parser = version)]
+    service_version: Option<String>,
     /// Serve /livez here, by HTTP without authentication. It fails while the sidecar or its service hangs
     #[arg(long, value_name = "IP:PORT")]
     probes: Option<SocketAddr>,
@@ -216,6 +219,11 @@ pub(super) fn command_line(text: &str) -> Result<String, &'static str> {
     words.map(|_| text.to_owned()).ok_or("it must be a program with its arguments, and all quotes must be closed")
 }
 
+fn version(text: &str) -> Result<String, &'static str> {
+    let is_allowed = (1..=400).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
+    is_allowed.then(|| text.to_owned()).ok_or("it must be 1 to 400 ASCII characters without spaces")
+}
+
 fn method(text: &str) -> Result<String, &'static str> {
     let is_method = text.strip_prefix('/').is_some_and(|rest| rest.contains('/') && !rest.contains('*'));
     is_method.then(|| text.to_owned()).ok_or("it must be /package.Service/Method")
@@ -257,6 +265,9 @@ impl Sidecar {
         options.authorization_file =
             self.authorization_file.map(|file| secret("authorization-file", &file)).transpose()?;
         options.refusal = self.refusal;
+        // With --files the engine's service is the image.
+        let of_service = self.service_version.as_deref().filter(|_| self.service.is_some());
+        options.service_version = of_service.and_then(|version| version.parse().ok());
         options.volatile_methods = self.volatile.into_iter().collect();
         (options.log_age_max, options.log_bytes_max) = (self.log_age, self.log_size.get());
         (options.write_bytes_max, options.write_timeout) = (self.write_size.get(), self.write_timeout);
@@ -276,7 +287,7 @@ impl Sidecar {
                 snapshots: self.snapshots.lines(),
                 command: self.command,
             }),
-            None => self.files.mode(self.command)?,
+            None => self.files.mode(self.command, self.service_version)?,
         };
         sidecar::run(Plan { settings, listen: self.listen, probes: self.probes, mode, json_log: self.json_log, join })
     }

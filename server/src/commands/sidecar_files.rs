@@ -33,6 +33,12 @@ pub(super) struct FilesFlags {
     /// A program that responds to no probe and no call for this time is killed
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time)]
     hang_timeout: Duration,
+    /// How long a planned change of the primary waits for running writes that --long does not list. New ones wait meanwhile
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = pause_time)]
+    drain_timeout: Duration,
+    /// After that, send the program SIGTERM, wait so long for its end, and replicate what it writes. All calls wait. Default: it is killed
+    #[arg(long, value_name = "DURATION", value_parser = pause_time)]
+    stop_timeout: Option<Duration>,
     /// The program's user and group, if the sidecar runs as root. Default: those of the sidecar
     #[arg(long, value_name = "UID:GID", value_parser = user)]
     user: Option<(u32, u32)>,
@@ -47,7 +53,9 @@ impl FilesFlags {
             format!("--fsync={}", self.fsync),
             format!("--start-timeout={}", format_duration(self.start_timeout)),
             format!("--hang-timeout={}", format_duration(self.hang_timeout)),
+            format!("--drain-timeout={}", format_duration(self.drain_timeout)),
         ];
+        arguments.extend(self.stop_timeout.map(|limit| format!("--stop-timeout={}", format_duration(limit))));
         arguments.extend(self.long.iter().map(|pattern| format!("--long={pattern}")));
         arguments.extend(self.after_start.iter().map(|line| format!("--after-start={line}")));
         arguments.extend(self.user.map(|(uid, gid)| format!("--user={uid}:{gid}")));
@@ -55,7 +63,7 @@ impl FilesFlags {
     }
 
     #[cfg(target_os = "linux")]
-    pub(super) fn mode(&self, command: Vec<OsString>) -> Result<Mode, Trouble> {
+    pub(super) fn mode(&self, command: Vec<OsString>, version: Option<String>) -> Result<Mode, Trouble> {
         use quorate_files::{Fsync, Options};
         let options = Options {
             command,
@@ -65,6 +73,9 @@ impl FilesFlags {
             fsync: if self.fsync == "wait" { Fsync::Wait } else { Fsync::Defer },
             start_timeout: self.start_timeout,
             hang_timeout: self.hang_timeout,
+            drain_timeout: self.drain_timeout,
+            stop_timeout: self.stop_timeout,
+            version,
             user: self.user,
         };
         options.check().map_err(|why| Trouble::new(Exit::Usage, why))?;
@@ -72,7 +83,7 @@ impl FilesFlags {
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub(super) fn mode(&self, _: Vec<OsString>) -> Result<Mode, Trouble> {
+    pub(super) fn mode(&self, _: Vec<OsString>, _: Option<String>) -> Result<Mode, Trouble> {
         Err(Trouble::new(Exit::Usage, format!("--files needs Linux, and this is {}", std::env::consts::OS)))
     }
 }
@@ -80,6 +91,10 @@ impl FilesFlags {
 fn settle_time(text: &str) -> Result<Duration, &'static str> {
     let allowed = Duration::from_millis(1)..=Duration::from_secs(60);
     humantime::parse_duration(text).ok().filter(|time| allowed.contains(time)).ok_or("it must be 1ms to 1m")
+}
+
+fn pause_time(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text).ok().filter(|time| *time <= Duration::from_secs(300)).ok_or("it must be 0s to 5m")
 }
 
 fn pattern(text: &str) -> Result<String, &'static str> {

@@ -32,7 +32,7 @@ pub use repositories::{
     Acknowledged, Acknowledgement, Explanation, Failure, FullFailure, Lookup, Primary, PrimaryChange, Replica,
     Repository, RepositoryList, RepositoryPage, RepositoryState, UpToDateReplica,
 };
-pub use sidecars::{ProgramRun, Programs, Resync, Verification};
+pub use sidecars::{ProgramOutput, ProgramRun, Programs, Resync, Trial, Verification};
 pub use zones::{NodeZone, ZoneOperation, ZoneRequest};
 
 /// The `reason` with which a sidecar of any release adds itself. Such a request may do less than an operator's.

@@ -12,6 +12,7 @@ mod removal;
 mod repositories;
 mod requests;
 mod sidecars;
+mod trial;
 mod zones;
 
 pub use crate::model::operations::{Operation, OperationRecord, OperationReport, OperationRequest, OperationState};

@@ -5,7 +5,7 @@ use crate::{
     access::Role,
     history,
     model::{Resync, Verification, operations::OperationReport},
-    overview::sidecars::{findings, sentence},
+    overview::sidecars::{findings, mixed_versions, sentence},
     refusal::Refusal,
     target,
     words::{count, quoted},
@@ -47,6 +47,9 @@ impl Request for Verification {
         let of = target::virtual_storage(self.virtual_storage.as_deref(), &supervisor)?;
         if !supervisor.has_sidecars(&of) {
             return Err(Refusal::conflict(format!("only sidecars can be verified, and {of} has none")));
+        }
+        if let Some(mixed) = mixed_versions(&of, &supervisor.sidecar_details()) {
+            return Err(Refusal::conflict(mixed));
         }
         let only: Option<RelativePath> = self.path.as_deref().map(|path| parsed("path", path)).transpose()?;
         if let Some(path) = &only {

@@ -6,8 +6,9 @@ use crate::{
     words::{long_flags, millis, quoted},
 };
 use quorate::rules::{
-    ids::{NodeId, RepositoryId},
-    sidecar::{Details, ProgramRun, ProgramState, Programs},
+    election::ElectionFacts,
+    ids::{NodeId, VirtualStorage},
+    sidecar::{Details, ProgramRun, ProgramState, ProgramVersion, Programs, last_served},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +36,36 @@ pub(crate) fn model(programs: &Programs) -> model::Programs {
     model::Programs {
         runs: programs.runs.iter().map(run).collect(),
         long_methods: programs.long_methods.iter().cloned().collect(),
+        executable: programs.installed.as_ref().map(|version| version.executable.clone()),
+        fingerprint: programs.installed.as_ref().map(|version| version.fingerprint.clone()),
     }
+}
+
+/// The version that has last begun to serve in a virtual storage.
+pub(crate) fn served_last<'a>(of: &VirtualStorage, sidecars: &'a Sidecars) -> Option<&'a ProgramVersion> {
+    last_served(all(sidecars).filter(|(node, _)| node.virtual_storage == *of).map(|(_, programs)| programs))
+}
+
+/// As in `etcd (3fa2c1d09b7e)`.
+pub(crate) fn name(ProgramVersion { executable, fingerprint }: &ProgramVersion) -> String {
+    format!("{executable} ({fingerprint})")
+}
+
+/// `None` unless the node would start another program than the one that has last served.
+fn difference(node: &NodeId, programs: &Programs, sidecars: &Sidecars) -> Option<Problem> {
+    let served = served_last(&node.virtual_storage, sidecars)?;
+    let installed = programs.installed.as_ref().filter(|installed| *installed != served)?;
+    // Arguments may differ between nodes by design.
+    let has_served = programs.served.as_ref().is_some_and(|(own, _)| own == installed);
+    let text = format!(
+        "{} would start the program {}, but {} has served last. {}",
+        node.storage,
+        name(installed),
+        name(served),
+        if has_served { "It has served before." } else { "It has never served there." }
+    );
+    let next = format!("quorate trial {}", quoted(node.storage.as_str()));
+    Some(problem(if has_served { Level::Ok } else { Level::Warning }, text, next))
 }
 
 /// `None`: the node just leads no more.
@@ -50,8 +80,23 @@ fn sentence(node: &NodeId, run: &ProgramRun) -> Option<String> {
     Some(format!("The program of {} {what}", run.path))
 }
 
-pub(crate) fn sentences(repository: RepositoryId, sidecars: &Sidecars) -> impl Iterator<Item = String> {
-    runs(sidecars).filter(move |(_, run)| run.repository == repository).filter_map(|(node, run)| sentence(node, run))
+/// The state of a repository's program, and which one each of its nodes would start.
+pub(crate) fn sentences(facts: &ElectionFacts, sidecars: &Sidecars) -> Vec<String> {
+    let own = runs(sidecars).filter(|(_, run)| run.repository == facts.repository);
+    let mut sentences: Vec<_> = own.filter_map(|(node, run)| sentence(node, run)).collect();
+
+    let has_replica = |node: &NodeId| {
+        node.virtual_storage == facts.virtual_storage
+            && facts.replicas.iter().any(|replica| replica.storage == node.storage)
+    };
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    for (node, programs) in all(sidecars).filter(|(node, _)| has_replica(node)) {
+        if let Some(installed) = &programs.installed {
+            nodes.entry(name(installed)).or_default().push(node.storage.as_str());
+        }
+    }
+    sentences.extend(nodes.iter().map(|(name, nodes)| format!("Its program on {} is {name}.", nodes.join(", "))));
+    sentences
 }
 
 /// The counts of repositories say whether clients are affected.
@@ -78,5 +123,6 @@ pub(super) fn problems(sidecars: &Sidecars) -> Vec<Problem> {
         );
         problem(Level::Ok, text, None)
     });
-    down.take(LISTED_MAX).chain(long).chain(slow).collect()
+    let differences = all(sidecars).filter_map(|(node, programs)| difference(node, programs, sidecars));
+    down.take(LISTED_MAX).chain(differences.take(LISTED_MAX)).chain(long).chain(slow).collect()
 }

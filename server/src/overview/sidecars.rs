@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate::rules::{
     election::ElectionFacts,
-    ids::NodeId,
+    ids::{NodeId, VirtualStorage},
     sidecar::{Condition, Details, Finding, needs_check},
 };
 use std::{
@@ -86,6 +86,24 @@ pub(crate) fn doubts(facts: &ElectionFacts, details: &BTreeMap<NodeId, Details>)
     })
 }
 
+/// `None` if the nodes that report have one version of their re-executed service.
+pub(crate) fn mixed_versions(of: &VirtualStorage, details: &BTreeMap<NodeId, Details>) -> Option<String> {
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    for (node, details) in details.iter().filter(|(node, _)| node.virtual_storage == *of) {
+        nodes.entry(details.service_version.as_deref()).or_default().push(node.storage.as_str());
+    }
+    let versions = nodes.iter().map(|(version, nodes)| {
+        let more = if nodes.len() > LISTED_MAX { ", …" } else { "" };
+        format!("{} on {}{more}", version.unwrap_or("none declared"), nodes[..nodes.len().min(LISTED_MAX)].join(", "))
+    });
+    (nodes.len() > 1).then(|| {
+        format!(
+            "The service has different versions: {}. Responses, data and imports are not compared across them, until all nodes have one.",
+            versions.take(LISTED_MAX).collect::<Vec<_>>().join("; ")
+        )
+    })
+}
+
 /// Whether all nodes are sidecars.
 pub(super) fn are_all(facts: &Facts) -> bool {
     !facts.sidecars.is_empty() && facts.sidecars.len() == facts.nodes.len()
@@ -112,6 +130,8 @@ pub(super) fn problems(facts: &Facts, healthy: &BTreeSet<NodeId>) -> Vec<Problem
         Problem { level: Level::Critical, ..of_node(node, text) }
     });
     let mut problems: Vec<Problem> = mixed.take(LISTED_MAX).chain(of_nodes.take(LISTED_MAX)).collect();
+    let rollouts = with_sidecars.iter().filter_map(|of| mixed_versions(of, &facts.sidecar_details));
+    problems.extend(rollouts.take(LISTED_MAX).map(|text| problem(Level::Warning, text, None)));
     if !facts.unrecovered.is_empty() {
         let paths = facts.unrecovered.join(", ");
         let text = format!("Sidecars have repositories of a lost database that are not recovered, such as {paths}.");

@@ -17,6 +17,7 @@ mod parent;
 mod paths;
 mod placement;
 mod recovery;
+mod rollouts;
 mod sidecars;
 #[cfg(feature = "otlp")]
 mod spans;

@@ -88,7 +88,10 @@ fn no_repository_is_added_to_the_empty_replacement_of_a_lost_database() {
     assert!(code == 4 && said.contains("quorate recover"), "{said}");
 
     site.stop("s2");
-    site.recover("s2", 0, &["--dry-run"]);
+    // In its first seconds a fence reports the log of its start, which is older than the one that a recovery records.
+    site.recover("s2", 0, &["--yes"]);
+    site.supervisor("s2");
+    site.assert_complete("s2", &tenants);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::Driver;
 use crate::{
-    payload::{Comparison, Payload, VERIFY, purpose},
+    payload::{Comparison, Payload, ServiceVersion, VERIFY, purpose},
     protocol::{Entry, Event, Input, Obstacle, Position, Purpose, Replica, Route, State},
     reports::findings::{Kind, describe},
     service::{
@@ -61,6 +61,29 @@ impl Driver {
             _ = parts.compare(&path, route, Comparison::Sample { method: method.clone() }).await;
             parts.service.sampler().end(parts.now(), &method);
         });
+    }
+
+    /// For each entry that is logged.
+    pub(super) fn note_version(&mut self, entry: &Entry<Payload>) {
+        let Some(write) = entry.write.as_ref().filter(|write| write.digest.is_some()) else { return };
+        let request = &write.request;
+        let own = ServiceVersion::own(&self.parts.options);
+        match purpose(request) {
+            Purpose::Write if ServiceVersion::of(request) != own => self.note_data_of(ServiceVersion::of(request)),
+            Purpose::Verification if ServiceVersion::of(request) == own => self.note_data_of(own),
+            _ => {}
+        }
+    }
+
+    /// The replica's data is taken to equal that of a primary with this version of the service.
+    pub(super) fn note_data_of(&mut self, version: ServiceVersion) {
+        let versions = &self.parts.peers.service_versions;
+        self.log.head.compared_in = if version == versions.own {
+            version
+        } else {
+            versions.note_mixed_data();
+            ServiceVersion::MIXED
+        };
     }
 
     /// Also of a replica in doubt, which a takeover must not prefer to an intact one.

@@ -20,7 +20,7 @@ pub(crate) mod repositories;
 
 use crate::{
     log::{Log, Trim},
-    payload::{Payload, VERIFY, purpose},
+    payload::{Payload, ServiceVersion, VERIFY, purpose},
     peers::{
         link::{Link, Outgoing},
         wire::MessageHead,
@@ -72,6 +72,8 @@ struct Driver {
     resting: Vec<oneshot::Sender<()>>,
     callers: HashMap<CallId, mpsc::UnboundedSender<Result<Notice, Error>>>,
     snapshots: HashMap<u64, Snapshot>,
+    /// That of the snapshot whose import has begun last.
+    snapshot_version: ServiceVersion,
     catch_up: catch_up::CatchUp,
     /// With whether they are throttled.
     own_links: HashMap<(Storage, bool), Link>,
@@ -101,6 +103,7 @@ async fn run(
         resting: Vec::new(),
         callers: HashMap::new(),
         snapshots: HashMap::new(),
+        snapshot_version: ServiceVersion::default(),
         catch_up: catch_up::CatchUp::default(),
         own_links: HashMap::new(),
         work: JoinSet::new(),
@@ -348,6 +351,7 @@ impl Driver {
             Effect::DropIntent => self.log.set_intent(false).await?,
             Effect::LogEntry(entry) => {
                 self.sample_if_due(&entry);
+                self.note_version(&entry);
                 // The standing is that after all entries of this step.
                 let standing = replica.standing();
                 self.log.head.confirmed = standing.confirmed.min(Some(entry.position));
@@ -367,6 +371,7 @@ impl Driver {
                 self.end_snapshot(log, Some(replica.state()));
                 self.log.head.changed = Some(parts.now().0);
                 self.log.head.has_data |= snapshot.is_some();
+                self.note_data_of(snapshot.map_or(parts.peers.service_versions.own, |_| self.snapshot_version));
                 self.log.alone(move |store, path, head| store.reset(path, head, log, start)).await?;
             }
             Effect::TrimLog(start) => self.log.alone(move |store, path, head| store.trim(path, head, start)).await?,

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     log::{Logs, Unreadable},
     options::Options,
-    payload::{Comparison, Payload},
+    payload::{Comparison, Payload, version},
     peers::{LinkObserver, Peers},
     protocol::{self, Call, Claim, Lateness, Refusal, RequestId, Retry, Route, Write},
     reports::{checks::Checks, findings::Findings, progress::SlowWrites, transitions::Transitions},
@@ -141,7 +141,7 @@ impl Parts {
 
     /// Returns when a write quorum is equal. If the others outvote the primary, it ends with [`Refusal::Interrupted`].
     pub(crate) async fn compare(self: &Arc<Self>, path: &str, route: Route, why: Comparison) -> Result<(), Error> {
-        let request = why.into_request();
+        let request = why.into_request(&version::stamped(&self.options));
         let response = self.logged(path, route, RequestId(uuid::Uuid::new_v4().as_u128()), None, request).await?;
         let error = response.inline.clone().filter(|error| !error.is_empty());
         error.map_or(Ok(()), |error| Err(Error::Service(String::from_utf8_lossy(&error).into())))

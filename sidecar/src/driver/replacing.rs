@@ -2,7 +2,7 @@
 
 use super::{Driver, mailbox::Event};
 use crate::{
-    payload::Payload,
+    payload::{Payload, ServiceVersion},
     peers::handshake,
     protocol::{self, Claim, Doubt, Extent, Input, Kept, Replica, Risk, State, Survivor, blame::Failure},
     reports::progress::Activity,
@@ -41,8 +41,13 @@ impl Driver {
         self.snapshots.remove(&ticket)?;
         let Some(mut fetched) = fetched else { return Some(Input::Snapshot(ticket, None).into()) };
         let head = &mut fetched.head;
-        let survivor =
+        let mut survivor =
             head.survivor.take().unwrap_or_else(|| Survivor::of_former(head.header.position, head.replaces_writes));
+        if head.service_version != ServiceVersion::own(&self.parts.options) {
+            // No digest can show that the import has worked.
+            head.digest = None;
+            survivor.mark_unverified();
+        }
         let event = protocol::Event::Snapshot(ticket, head.header, Box::new(survivor));
         self.snapshots.insert(ticket, Snapshot::Arrived(fetched));
         Some(event)
@@ -120,6 +125,7 @@ impl Driver {
         let Some(Snapshot::Arrived(stream)) = self.snapshots.remove(&ticket) else {
             return Some(Input::Imported(false));
         };
+        self.snapshot_version = stream.head.service_version;
         let head = &self.log.head;
         let replaced = match self.durable.doubt {
             // No second copy is needed, and nothing of this data is trusted.

@@ -9,8 +9,12 @@ use crate::{
 };
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
-use quorate::rules::sidecar::{PROGRAM_FAILED, Programs};
-use std::sync::Arc;
+use quorate::rules::{
+    epoch::Epoch,
+    ids::{ClusterId, RepositoryId},
+    sidecar::{PROGRAM_FAILED, Programs},
+};
+use std::{sync::Arc, time::Duration};
 
 /// Takes the calls that would otherwise be reads and writes of the engine.
 pub trait Front: Send + Sync + 'static {
@@ -25,8 +29,14 @@ pub trait Front: Send + Sync + 'static {
     fn wake(&self, primary: Primary);
     /// The repository, or this replica of it, is being removed.
     fn forget(&self, path: &str);
-    /// For each heartbeat.
-    fn report(&self) -> Programs;
+    /// As [`Prepare`](quorate::fencing::Prepare).
+    fn prepare_change(&self, repository: RepositoryId, epoch: Epoch, within: Duration) -> BoxFuture<'static, ()>;
+    /// The same for all repositories, because the sidecar stops. The result has a deadline.
+    fn prepare_stop(&self) -> BoxFuture<'static, ()>;
+    /// For each heartbeat. The cluster's id is the key of fingerprints.
+    fn report(&self, cluster: &ClusterId) -> Programs;
+    /// The last lines that the repository's program has written on this node.
+    fn output(&self, path: &str) -> Vec<String>;
     /// Returns when it submits no more writes.
     fn stop(&self) -> BoxFuture<'static, ()>;
 }

@@ -112,9 +112,14 @@ impl Engine {
 
         // Links and digests report to the tasks of repositories, which use them.
         let parts = Arc::new_cyclic(|weak: &Weak<Parts>| {
-            let rate = options.snapshot_bytes_per_second;
-            let peers =
-                Arc::new(Peers::new(name.clone(), network, rate, weak.clone(), Arc::clone(&findings), tasks.clone()));
+            let peers = Arc::new(Peers::new(
+                name.clone(),
+                network,
+                &options,
+                weak.clone(),
+                Arc::clone(&findings),
+                tasks.clone(),
+            ));
             let weak = weak.clone();
             let on_slow_digest = Box::new(move |path: &str, took| {
                 if let Some(parts) = weak.upgrade() {
@@ -292,8 +297,18 @@ impl Engine {
         details.straggler = self.parts.lateness().patience(self.parts.now()).straggler;
 
         details.has_digest = self.parts.service.digests.are_offered();
+        let version = self.parts.options.service_version.as_ref();
+        details.service_version = version.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
         details.doubts = self.parts.checks.doubts();
         details
+    }
+
+    /// Call it every second with all nodes of the virtual storage. Once they have one version of the service, the replicas that were not
+    /// compared under it are verified.
+    pub(crate) fn verify_after_rollout<'a>(&self, nodes: impl Iterator<Item = &'a Storage>) {
+        if self.parts.peers.service_versions.take_end_of_rollout(nodes) {
+            self.parts.tasks.spawn(survey::verify_uncompared(Arc::clone(&self.parts)));
+        }
     }
 
     /// Why the node should not serve: its log cannot be written, or its service [hangs](Engine::until_overdue).

@@ -63,6 +63,30 @@ pub(crate) async fn run(parts: Arc<Parts>) {
     }
 }
 
+/// Has the replicas verified whose data was not compared under this version of the service.
+pub(crate) async fn verify_uncompared(parts: Arc<Parts>) {
+    let own = parts.peers.service_versions.own;
+    let find = move |store: &Store| {
+        let mut uncompared = Vec::new();
+        for path in store.paths()? {
+            let path = path?;
+            let (head, stored) = store.load(&path)?;
+            let claim = stored.durable.fence.filter(|_| stored.history.is_some() && head.compared_in != own);
+            uncompared.extend(claim.map(|claim| (claim.repository, path)));
+        }
+        Ok(uncompared)
+    };
+    let uncompared = parts.logs.blocking(find).await.unwrap_or_else(|error| {
+        tracing::error!(%error, "the log cannot be searched for replicas that were not compared");
+        Vec::new()
+    });
+    for (repository, path) in uncompared {
+        if digests::are_offered(&parts.service, &path).await {
+            parts.checks.add(repository, CheckKind::Verify);
+        }
+    }
+}
+
 /// The `expected` repositories are in doubt unless they have a log.
 fn survey(store: &Store, name: &Storage, now: Duration, mut expected: BTreeSet<RepositoryId>) -> io::Result<Suspects> {
     let mut suspects = Suspects::default();

@@ -2,7 +2,7 @@
 
 use crate::{
     driver::{error::Error, parts::Parts},
-    payload::{Body, Fingerprint, Incomplete, disk},
+    payload::{Body, Fingerprint, Incomplete, disk, version},
     protocol::{Refusal, RequestId, Retry, Route},
     runtime::random,
     service::{
@@ -39,6 +39,7 @@ pub(crate) async fn write(
     head.headers.remove("grpc-timeout");
     head.headers.insert(const { HeaderName::from_static("quorate-time") }, time.into());
     head.headers.insert(const { HeaderName::from_static("quorate-seed") }, random().into());
+    version::stamp(&parts.options, &mut head.headers);
 
     let limit = parts.options.write_bytes_max;
     let (request, digest) =

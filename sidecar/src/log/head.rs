@@ -2,7 +2,7 @@
 
 use super::size;
 use crate::{
-    payload::{Comparison, Payload, purpose},
+    payload::{Comparison, Payload, ServiceVersion, purpose},
     protocol::{Entry, Extent, History, Position, Provenance, Purpose},
 };
 use quorate::rules::time::Timestamp;
@@ -64,6 +64,9 @@ pub(crate) struct Head {
     /// Whether the service has had a write, a restore or an import since the last removal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_data: bool,
+    /// The version of the service under which its data is known to equal the primary's. Under another one it is due for a verification.
+    #[serde(default, skip_serializing_if = "ServiceVersion::is_undeclared")]
+    pub(crate) compared_in: ServiceVersion,
 }
 
 impl Head {
@@ -105,7 +108,7 @@ impl Head {
         let mut replaced = std::mem::take(&mut self.replaced);
         replaced.extend(self.history.is_some().then_some(self.log));
         replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
-        let Head { extent, changed, unsampled_until, has_data, .. } = *self;
+        let Head { extent, changed, unsampled_until, has_data, compared_in, .. } = *self;
         *self = Head {
             log,
             history: start.map(History::new),
@@ -116,6 +119,7 @@ impl Head {
             changed,
             unsampled_until,
             has_data,
+            compared_in,
             ..Head::default()
         };
     }

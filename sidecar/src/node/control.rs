@@ -187,6 +187,11 @@ impl Session<'_> {
             SupervisorMessage::AcceptLoss(path, id, claim) => {
                 self.spawn(id, async move { node.engine.accept_loss(&path, claim).await });
             }
+            SupervisorMessage::Output(path, id) => {
+                let lines = node.front.as_ref().map(|front| front.output(&path)).unwrap_or_default();
+                send(self.outgoing, &SidecarMessage::Output(id, lines))?;
+                send(self.outgoing, &FromSidecar::Done(id, Ok(())))?;
+            }
             SupervisorMessage::Needed(path) => node.engine.mark_needed(&path),
             SupervisorMessage::Checked(check) => self.end_check(check, CheckResult::Passed)?,
             SupervisorMessage::CheckFailed(check) => self.end_check(check, CheckResult::Failed)?,
@@ -259,6 +264,7 @@ impl Session<'_> {
         if self.is_deciding {
             node.membership.learn(&self.hello);
             self.warm_links();
+            node.engine.verify_after_rollout(self.hello.addresses.keys());
         }
         node.supervisors.with(self.number, |supervisor| supervisor.deciding_at = self.is_deciding.then(Instant::now));
         while self.tasks.try_join_next().is_some() {}
@@ -269,7 +275,7 @@ impl Session<'_> {
         node.membership.identity.describe(&mut details);
         details.accepts_loss = true;
         details.runs_commands = node.engine.parts.service.snapshots.runs_commands();
-        details.programs = node.front.as_ref().map(|front| front.report());
+        details.programs = node.front.as_ref().map(|front| front.report(&self.hello.cluster));
         details.certificate_expiry.clone_from(&node.certificate_expiry.borrow());
         details.unusable_credentials = UNUSABLE_CREDENTIALS.list();
         details.suspect_token_lines = SUSPECT_TOKEN_LINES.list();

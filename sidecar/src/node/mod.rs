@@ -70,7 +70,7 @@ use peers::Peers;
 use probes::Runtimes;
 use quorate::{
     config::Secret,
-    fencing::{EpochStore, FenceLayer, FenceServer},
+    fencing::{EpochStore, FenceLayer},
     node::require_token,
     rules::{
         ids::Storage,
@@ -115,8 +115,6 @@ const REQUESTS_MAX: usize = 16_384;
 const STOP_STEP_MAX: Duration = Duration::from_secs(10);
 /// The time without a call after which the routers are taken to have left.
 const QUIET: Duration = Duration::from_millis(250);
-/// For how long a call to a program delays a planned change of the primary. The next primary takes its retry.
-const LONG_AFTER: Duration = Duration::from_millis(250);
 const HEALTH: &str = "/grpc.health.v1.Health/";
 /// The second request of each probe.
 const FENCE_REPORT: &str = "/quorate.fence.v1.Fence/Report";
@@ -186,7 +184,7 @@ struct Node {
     seeds: seed::Reservations,
     health: Arc<Health>,
     meter: usage::Meter,
-    fence: FenceServer,
+    fence: FenceLayer,
     upload_timeout: Duration,
     /// Each write in progress has a receiver.
     writes: Mutex<watch::Sender<()>>,
@@ -223,7 +221,6 @@ impl Node {
 /// ```
 pub struct Sidecar {
     node: Arc<Node>,
-    fence: FenceLayer,
     calls: Handle,
     probes: Option<Handle>,
     _tasks: JoinSet<()>,
@@ -272,7 +269,11 @@ impl Sidecar {
             .into_iter()
             .fold(fence, FenceLayer::exempt);
         let fence = token.iter().fold(fence, require_token);
-        let fence = if front.is_some() { fence.long_after(LONG_AFTER) } else { fence };
+        let fence = front.iter().cloned().fold(fence, |fence, front| {
+            fence.prepare_changes(Arc::new(move |repository, epoch, within| {
+                front.prepare_change(repository, epoch, within)
+            }))
+        });
         let ((supervisors, requests), suspicious) = (mpsc::channel(REQUESTS_MAX), Arc::clone(&health));
         let service = service::Calls::new(plain.clone().map_err(move |error| {
             suspicious.check_now();
@@ -295,7 +296,7 @@ impl Sidecar {
                 last: watch::Sender::default(),
                 sized: holdings::SizedPaths::default(),
             },
-            fence: fence.server(),
+            fence,
             seeds: seed::Reservations::default(),
             upload_timeout,
             writes,
@@ -310,7 +311,7 @@ impl Sidecar {
         tasks.spawn(watchdog::watch_disk(Arc::clone(&node)));
         tasks.spawn(health::publish(Arc::clone(&node)));
         tasks.spawn(health::watch_service(Arc::clone(&node), service::channel(own), snapshots));
-        Ok(Self { node, fence, calls: Handle::current(), probes, _tasks: tasks })
+        Ok(Self { node, calls: Handle::current(), probes, _tasks: tasks })
     }
 
     /// Serves one connection, after its TLS handshake if it has one.
@@ -326,7 +327,7 @@ impl Sidecar {
         let (node, open) = (Arc::clone(&self.node), Arc::clone(&self.node));
         let runtimes = Arc::new(Runtimes::new(self.calls.clone(), self.probes.clone()));
         let of_requests = Arc::clone(&runtimes);
-        let service = self.fence.layer(tower::service_fn(move |request: Request<Incoming>| {
+        let service = self.node.fence.layer(tower::service_fn(move |request: Request<Incoming>| {
             respond(Arc::clone(&node), Arc::clone(&of_requests), request.map(GrpcBody::new)).map(Ok::<_, Infallible>)
         }));
         let serving = http2::Builder::new(TokioExecutor::new())
@@ -351,13 +352,17 @@ impl Sidecar {
         Box::pin(async move { runtimes.drive(connection).await })
     }
 
-    /// Leaves the cluster so that no call fails, and so that the next start needs no snapshot. Takes a second or two, and at most 30.
+    /// Leaves the cluster so that no call fails, and so that the next start needs no snapshot. Takes a second or two, and at most 30
+    /// beside the time that programs get to finish.
     /// Keep serving new connections meanwhile, and stop the service afterwards.
     pub async fn stop(&self) {
         let node = &self.node;
         // Routers end their calls to a node that is down, and cannot repeat a large upload.
         let running = std::mem::take(&mut *node.writes.lock().unwrap_or_else(PoisonError::into_inner));
         _ = timeout(STOP_STEP_MAX, running.closed()).await;
+        if let Some(front) = &node.front {
+            front.prepare_stop().await;
+        }
         node.health.set(Cause::Stop, Some("it stops".to_owned()));
         // The new primaries take the end of the logs from here.
         let quiet = async {
@@ -432,7 +437,7 @@ async fn dispatch(node: Arc<Node>, request: Request<GrpcBody>) -> Response<GrpcB
         if method == "ReportLatest" {
             node.engine.before_comparison().await;
         }
-        let Ok(mut response) = node.fence.clone().oneshot(request).await;
+        let Ok(mut response) = node.fence.server().oneshot(request).await;
         let mut metadata = MetadataMap::new();
         metadata.insert_bin(RESPONDER_KEY, peers::json(&node.membership.identity.responder));
         response.headers_mut().extend(metadata.into_headers());

@@ -45,6 +45,9 @@ pub(super) async fn accept(node: Arc<Node>, request: http::Request<Body>) -> htt
 async fn serve(node: &Node, request: &[u8], replies: &Replies) -> io::Result<()> {
     let call: RecoveryCall = serde_json::from_slice(request)?;
     node.membership.recover(&call).await?;
+    if !matches!(call.step, RecoveryStep::Read) {
+        node.fence.forget_start();
+    }
     match call.step {
         RecoveryStep::Read => list(node, replies).await?,
         RecoveryStep::Fence(_) => timeout(PATIENCE, node.engine.until_at_rest())

@@ -6,9 +6,11 @@ pub(crate) mod disk;
 pub(crate) mod encoding;
 mod metadata;
 mod purpose;
+pub(crate) mod version;
 
 pub(crate) use metadata::Metadata;
 pub(crate) use purpose::{Comparison, RESTORE, VERIFY, purpose};
+pub(crate) use version::ServiceVersion;
 
 use crate::protocol::Entry;
 use bytes::Bytes;

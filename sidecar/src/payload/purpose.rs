@@ -3,6 +3,7 @@
 use super::Payload;
 use crate::protocol::Purpose;
 use bytes::Bytes;
+use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 
 /// The method of an entry that changes nothing, and whose result is the digest of the repository. No URI has such a path.
@@ -26,8 +27,9 @@ impl Comparison {
         request.comparison.as_deref().unwrap_or(&Comparison::Verification)
     }
 
-    pub(crate) fn into_request(self) -> Payload {
+    pub(crate) fn into_request(self, headers: &HeaderMap) -> Payload {
         let mut request = Payload::of(Bytes::new()).with_method(VERIFY);
+        request.headers = headers.into();
         request.comparison = Some(Box::new(self));
         request
     }

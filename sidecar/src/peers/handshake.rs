@@ -89,7 +89,7 @@ pub(crate) async fn open_unreported(peers: &Peers, to: &Storage, hello: &Hello) 
 async fn offer(peers: &Peers, to: &Storage) -> io::Result<Framed> {
     let connect = async || timeout(CONNECT_WITHIN, peers.network.connect(to)).await?.map(Framed::new);
     let mut stream = connect().await?;
-    let offer = Hello::Offer { from: peers.name.clone(), versions: Versions::OWN };
+    let offer = Hello::Offer { from: peers.name.clone(), versions: Versions::OWN, service: peers.service_versions.own };
     stream.write_bytes(&seal(encode(&offer)?, 0)).await?;
     stream.flush().await?;
 
@@ -113,8 +113,9 @@ pub(crate) async fn accept<F: Future<Output = io::Result<()>>>(
     let mut stream = Framed::new(stream);
     let frame = timeout(HELLO_WITHIN, stream.read_bytes()).await??;
     let mut hello = decode(&frame)?;
-    let (Hello::Offer { from, versions } | Hello::Messages { from, versions } | Hello::Export { from, versions, .. }) =
-        &hello
+    let (Hello::Offer { from, versions, .. }
+    | Hello::Messages { from, versions }
+    | Hello::Export { from, versions, .. }) = &hello
     else {
         return Err(invalid("a stream of version 2 has no offer"));
     };
@@ -122,8 +123,9 @@ pub(crate) async fn accept<F: Future<Output = io::Result<()>>>(
     let theirs = *versions;
 
     let is_offer = matches!(hello, Hello::Offer { .. });
-    if is_offer {
+    if let Hello::Offer { service, .. } = hello {
         checked(&frame)?;
+        peers.service_versions.note(&peer, service);
         stream.write_bytes(&seal(encode(&Versions::OWN)?, 0)).await?;
         stream.flush().await?;
     }

@@ -220,7 +220,11 @@ pub(crate) async fn receive(
             spool.disk.room().check(Need::Serving, 0)?;
         }
         peers.silent.all().remove(&from);
-        deliver(&path, message.map(|_| entries), standing);
+        let comparable = |standing: Standing| match peers.service_versions.differs(&from) {
+            true => standing.without_digest(),
+            false => standing,
+        };
+        deliver(&path, message.map(|_| entries), standing.map(comparable));
     }
     Ok(())
 }

@@ -5,21 +5,23 @@
 //! | `link` | carries the protocol's messages |
 //! | `handshake` | opens and accepts a stream, and chooses its version |
 //! | `wire`, `packed` | the formats |
+//! | `service_versions` | which version of the service the others run |
 //! | `throttle` | limits the rate of replay and snapshots |
 
 pub(crate) mod handshake;
 pub(crate) mod link;
 pub(crate) mod packed;
+mod service_versions;
 pub(crate) mod throttle;
 pub(crate) mod wire;
 
-use crate::{log::Unreadable, reports::findings::Findings, runtime::Tasks};
+use crate::{log::Unreadable, options::Options, payload::ServiceVersion, reports::findings::Findings, runtime::Tasks};
 use handshake::Version1Peers;
 use link::{Arrivals, Link, Network, SilentPeers};
 use quorate::rules::ids::Storage;
+use service_versions::ServiceVersions;
 use std::{
     collections::HashMap,
-    num::NonZeroU64,
     sync::{Arc, Mutex, PoisonError, Weak},
 };
 use throttle::Throttle;
@@ -36,6 +38,7 @@ pub(crate) trait LinkObserver: Send + Sync {
 pub(crate) struct Peers {
     pub(crate) silent: SilentPeers,
     pub(crate) arrivals: Arrivals,
+    pub(crate) service_versions: ServiceVersions,
     version_1_peers: Version1Peers,
     links: Mutex<HashMap<(Storage, bool), Link>>,
     replay_rate: Throttle,
@@ -50,7 +53,7 @@ impl Peers {
     pub(crate) fn new(
         name: Storage,
         network: Arc<dyn Network>,
-        replay_bytes_per_second: NonZeroU64,
+        options: &Options,
         observer: Weak<dyn LinkObserver>,
         findings: Arc<Findings>,
         tasks: Tasks,
@@ -58,9 +61,10 @@ impl Peers {
         Self {
             silent: SilentPeers::default(),
             arrivals: Arrivals::default(),
+            service_versions: ServiceVersions::new(ServiceVersion::own(options)),
             version_1_peers: Version1Peers::default(),
             links: Mutex::default(),
-            replay_rate: Throttle::new(replay_bytes_per_second),
+            replay_rate: Throttle::new(options.snapshot_bytes_per_second),
             network,
             observer,
             name,

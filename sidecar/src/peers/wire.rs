@@ -14,7 +14,7 @@
 use super::{link::Stream, packed, throttle::Throttle};
 use crate::{
     payload::{
-        CHUNK, Payload, Spool, checksum,
+        CHUNK, Payload, ServiceVersion, Spool, checksum,
         encoding::{decode, encode, invalid},
         payloads, payloads_mut,
     },
@@ -72,7 +72,12 @@ impl fmt::Display for Versions {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Hello {
     /// The response is the peer's [`Versions`]. One of the other variants follows, in the highest common version.
-    Offer { from: Storage, versions: Versions },
+    Offer {
+        from: Storage,
+        versions: Versions,
+        #[serde(default, skip_serializing_if = "ServiceVersion::is_undeclared")]
+        service: ServiceVersion,
+    },
     /// Messages follow. Nothing is sent back.
     Messages {
         from: Storage,
@@ -122,6 +127,8 @@ pub(crate) struct SnapshotHead {
     /// What the source says of its data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) survivor: Option<Survivor>,
+    #[serde(default, skip_serializing_if = "ServiceVersion::is_undeclared")]
+    pub(crate) service_version: ServiceVersion,
 }
 
 /// In place of a snapshot's head, or of a chunk.
@@ -274,6 +281,7 @@ impl Framed {
                 replaces_writes: false,
                 is_delta: false,
                 survivor: None,
+                service_version: ServiceVersion::default(),
             })
         } else {
             decode(&self.read_snapshot_frame().await?.ok_or_else(|| invalid("a snapshot has no head"))?)

@@ -41,6 +41,11 @@ impl Standing {
     pub(crate) fn with(self, testimony: Option<Testimony>) -> Self {
         Self { testimony, ..self }
     }
+
+    /// That of a replica whose digests say nothing about this one's.
+    pub(crate) fn without_digest(self) -> Self {
+        self.with(self.testimony.map(|testimony| Testimony { digest: None, ..testimony }))
+    }
 }
 
 /// The details of [`State::Doubtful`](super::State::Doubtful).

@@ -20,6 +20,11 @@ pub struct Survivor {
 }
 
 impl Survivor {
+    /// Its snapshot cannot be checked after the import.
+    pub(crate) fn mark_unverified(&mut self) {
+        self.is_unverified = true;
+    }
+
     /// A primary before version 4 tells only the position of its snapshot, and whether it has noticed that it lacks writes.
     pub(crate) fn of_former(position: Position, lacks_writes: bool) -> Self {
         Self {

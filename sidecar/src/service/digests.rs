@@ -2,7 +2,7 @@
 
 use super::{Service, retry_until_connected};
 use crate::{
-    payload::{Comparison, Payload},
+    payload::{Comparison, Payload, version},
     protocol::{Evidence, Executed},
     reports::findings::Kind,
 };
@@ -87,7 +87,8 @@ pub(crate) async fn are_offered(service: &Service, path: &str) -> bool {
 pub(super) async fn settlement(service: &Service, path: &str, write: &Payload) -> Evidence<Payload> {
     let digest = compute(service, path, PAUSE_MAX).await.ok().filter(|_| service.digests.has_varied());
     let comparison = Comparison::Settlement { method: write.method.clone(), has_digest: digest.is_some() };
-    Evidence::Comparison { request: comparison.into_request().with_fingerprint(write.fingerprint), digest }
+    let request = comparison.into_request(&version::stamped(&service.options));
+    Evidence::Comparison { request: request.with_fingerprint(write.fingerprint), digest }
 }
 
 async fn with_report<T>(service: &Service, path: &str, digest: impl Future<Output = T>) -> T {
@@ -99,6 +100,16 @@ async fn with_report<T>(service: &Service, path: &str, digest: impl Future<Outpu
         }
         service.findings.note(path, &service.name, Kind::Paused, "its writes wait for the service's digest".to_owned());
     }
+}
+
+/// The result of a comparison's entry on a replica whose primary has another version, and this digest.
+pub(super) fn compare_across_versions(comparison: &Comparison, expected: u64) -> Executed<Payload> {
+    let digest = match comparison {
+        Comparison::Verification | Comparison::Sample { .. } => expected,
+        // As without digests it differs, so that one side imports.
+        Comparison::Settlement { .. } => u64::from(expected == 0),
+    };
+    Executed::Applied { response: Payload::of(Bytes::new()), digest }
 }
 
 /// Executes a comparison's entry. `expected` is the primary's digest, on a replica. The response is empty, or the text of the error.

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     options::ServiceLife,
-    payload::{Body, Comparison, Incomplete, Payload, RESTORE, VERIFY},
+    payload::{Body, Comparison, Incomplete, Payload, RESTORE, ServiceVersion, VERIFY},
     peers::Peers,
     protocol::{Event, Evidence, Executed, Execution, Input, Position},
     reports::findings::Kind,
@@ -81,6 +81,9 @@ impl Job {
     pub(crate) async fn run(self) -> Event<Payload> {
         let (service, path) = (&self.service, &*self.path);
         let executed = match self.request.method.as_str() {
+            VERIFY if let Some(expected) = self.of_other_version() => {
+                digests::compare_across_versions(Comparison::of(&self.request), expected)
+            }
             VERIFY => {
                 Box::pin(digests::compare(service, path, Comparison::of(&self.request), self.execution.expected)).await
             }
@@ -96,6 +99,13 @@ impl Job {
 
     fn is_replay(&self) -> bool {
         self.execution.expected.is_some()
+    }
+
+    /// The primary's digest, if that has another version of the service than this replica.
+    fn of_other_version(&self) -> Option<u64> {
+        self.execution
+            .expected
+            .filter(|_| ServiceVersion::of(&self.request) != ServiceVersion::own(&self.service.options))
     }
 
     fn may_outlive_call(&self, line: &Line) -> bool {
@@ -137,6 +147,7 @@ impl Job {
             }
             positions::check_stored(service, path, method, self.execution.position).await;
             let digest = if service.options.volatile_methods.contains(method) { 0 } else { digest };
+            let digest = self.of_other_version().unwrap_or(digest);
             return Input::Executed(Executed::Applied { response, digest }).into();
         }
         let is_built_in = service.snapshots.built_in().is_some();

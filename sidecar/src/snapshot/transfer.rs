@@ -6,7 +6,7 @@
 
 use super::{Export, Transfers, kept};
 use crate::{
-    payload::{CHUNK, Payload},
+    payload::{CHUNK, Payload, ServiceVersion},
     peers::{
         handshake,
         wire::{ExportFailed, Framed, Hello, Signal, SnapshotHead, Versions},
@@ -77,9 +77,9 @@ pub(crate) async fn serve(
 
     let digest_varies = transfers.service.digests.has_varied();
     let is_delta = built_in.is_some();
-    stream
-        .write_snapshot_head(&SnapshotHead { header, digest, digest_varies, replaces_writes, is_delta, survivor })
-        .await?;
+    let service_version = ServiceVersion::own(&transfers.options);
+    let head = SnapshotHead { header, digest, digest_varies, replaces_writes, is_delta, survivor, service_version };
+    stream.write_snapshot_head(&head).await?;
     stream.flush().await?;
     // The writes of a built-in service are never retried, so no replica needs their rows.
     let page = if is_delta { 0 } else { ROWS };

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 const AMBIGUOUS: [u32; 7] = [1, 2, 4, 8, 13, 14, 15];
 const INTERNAL: u32 = 13;
 
-fn change(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>, change: impl Fn(&mut Habits)) {
+pub fn change(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>, change: impl Fn(&mut Habits)) {
     for node in nodes {
         change(&mut cluster.nodes[node].service.habits.lock().unwrap());
     }

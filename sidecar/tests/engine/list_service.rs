@@ -56,6 +56,8 @@ pub struct ServiceState {
 pub struct Habits {
     pub lacks_digest: bool,
     pub has_constant_digest: bool,
+    /// It is a later version, with another column in its digests and another field in its responses.
+    pub has_new_column: bool,
     pub digest_takes: Duration,
     pub tells_position: bool,
     pub forgets_position: bool,
@@ -160,6 +162,7 @@ impl Service {
             _ if habits.is_killed => Err("the service was killed".into()),
             "/t.List/Crash" => Err("the connection was reset".into()),
             "/t.List/Push" => Ok(response(stream::empty(), 0)),
+            _ if habits.has_new_column => Ok(response(one(format!("{count}+")), 0)),
             "/t.List/Clock" => Ok(response(one(format!("{:p}", Arc::as_ptr(&self.0))), 0)),
             "/t.List/Large" => Ok(response(one(count.to_string().repeat(300_000)), 0)),
             _ => Ok(response(one(count.to_string()), 0)),
@@ -211,6 +214,7 @@ impl Snapshots for Service {
         match request.get_ref().path.as_str() {
             _ if habits.lacks_digest => Err(Status::unimplemented("")),
             _ if habits.has_constant_digest => Ok(DigestReply::default().into()),
+            path if habits.has_new_column => Ok(DigestReply { digest: format!("{:?}", self.list(path)).into() }.into()),
             "without digest" => Err(Status::unimplemented("")),
             "without service" => Err(Status::unavailable("")),
             path => Ok(DigestReply { digest: self.list(path).join(",").into() }.into()),

@@ -13,6 +13,7 @@ mod node;
 mod recorded;
 mod recorded_v2;
 mod retries;
+mod rollouts;
 mod services;
 mod upstream;
 mod versions;

@@ -202,7 +202,7 @@ impl World {
     fn start_program(&mut self, node: usize) {
         self.records.count("runs");
         let program = Program::start(&self.nodes[node].disk.data);
-        self.run(node).gate = Some(Gate::new(self.now, SETTLE, program.values.is_empty()));
+        self.run(node).gate = Some(Gate::new(self.now, SETTLE));
         self.run(node).program = program;
         if self.files.has_timer {
             self.run_timer(node);

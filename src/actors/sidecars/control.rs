@@ -292,6 +292,7 @@ impl<C: Clone + Send + Sync + 'static> ControlStream<C> {
                 sidecars.collect(id, number, |collected| collected.sizes.get_or_insert_default().extend(more));
             }
             SidecarMessage::Holdings(number, all) => sidecars.collect(id, number, |collected| collected.holdings = all),
+            SidecarMessage::Output(number, lines) => sidecars.collect(id, number, |collected| collected.output = lines),
             SidecarMessage::SourceFailed(number) => {
                 sidecars.collect(id, number, |collected| collected.has_source_failed = true)
             }

@@ -12,6 +12,7 @@ use crate::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -25,6 +26,7 @@ type Sizes = Option<Vec<(RepositoryId, u64)>>;
 pub(crate) struct Collected {
     pub(super) sizes: Sizes,
     pub(crate) holdings: Vec<Holding>,
+    pub(crate) output: Vec<String>,
     pub(crate) has_source_failed: bool,
 }
 
@@ -157,6 +159,11 @@ impl Sidecars {
     /// By its last report, also after its stream has ended.
     pub(crate) fn accepts_loss(&self, node: &NodeId) -> bool {
         self.with(node, |sidecar| Some(sidecar.details.accepts_loss)) == Some(true)
+    }
+
+    /// `None` unless the node runs programs, and prepares their planned changes by itself.
+    pub(crate) fn handover_max(&self, node: &NodeId) -> Option<Duration> {
+        self.with(node, |sidecar| sidecar.details.programs.as_ref()?.handover_max)
     }
 
     pub(crate) fn inventory(&self, node: &NodeId) -> Option<Inventory> {

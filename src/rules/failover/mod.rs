@@ -14,7 +14,7 @@ mod walk;
 
 pub use batch::FailoverChange;
 #[cfg(feature = "runtime")]
-pub(crate) use handover::handover_delay;
+pub(crate) use handover::{HANDOVER_MAX, handover_delay};
 pub use planned::Stranded;
 #[cfg(feature = "runtime")]
 pub(crate) use planned::hand_over;

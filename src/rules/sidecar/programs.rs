@@ -29,6 +29,29 @@ pub struct Programs {
     /// The methods whose writes have lately held other calls up, though they end within `--settle`. Each with the time of such a write.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slow_methods: BTreeMap<String, Duration>,
+    /// What its next start would run. `None` until it has read the executable, and from an earlier release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub installed: Option<ProgramVersion>,
+    /// What has last begun to serve there, and under which election.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub served: Option<(ProgramVersion, Epoch)>,
+    /// The longest time for which it prepares a planned change of a primary. `None` from an earlier release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handover_max: Option<Duration>,
+}
+
+/// Tells two programs apart, and shows neither their arguments nor their environment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgramVersion {
+    /// The file name of the executable.
+    pub executable: String,
+    /// Of the command and the executable, keyed so that it confirms no guess of a password in the command.
+    pub fingerprint: String,
+}
+
+/// The version that has last begun to serve on any of these nodes.
+pub fn last_served<'a>(nodes: impl Iterator<Item = &'a Programs>) -> Option<&'a ProgramVersion> {
+    nodes.filter_map(|programs| programs.served.as_ref()).max_by_key(|(_, epoch)| *epoch).map(|(version, _)| version)
 }
 
 /// The program of one repository.

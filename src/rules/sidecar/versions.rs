@@ -93,6 +93,10 @@ pub enum SupervisorMessage {
     /// The response is [`FromSidecar::Done`] with this number.
     #[doc(hidden)]
     AcceptLoss(String, u64, Claim),
+    /// Only with [`Programs::handover_max`]. Asks for the last lines of this path's program. The responses are [`SidecarMessage::Output`]
+    /// and [`FromSidecar::Done`] with this number.
+    #[doc(hidden)]
+    Output(String, u64),
     /// Any other message of version 1.
     #[serde(untagged)]
     V1(ToSidecar),
@@ -111,7 +115,8 @@ impl SupervisorMessage {
             | Self::Checked(_)
             | Self::CheckFailed(_)
             | Self::Needed(_)
-            | Self::AcceptLoss(..) => None,
+            | Self::AcceptLoss(..)
+            | Self::Output(..) => None,
         }
     }
 }
@@ -137,6 +142,9 @@ pub enum SidecarMessage {
     Holdings(u64, Vec<Holding>),
     /// Version 2. Precedes the error of the catch-up with this number, if another primary may succeed.
     SourceFailed(u64),
+    /// The result of [`SupervisorMessage::Output`] with this number. It may hold secrets.
+    #[doc(hidden)]
+    Output(u64, Vec<String>),
     /// Any other message of version 1.
     #[serde(untagged)]
     V1(FromSidecar),
@@ -160,6 +168,10 @@ pub struct Details {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_loss: bool,
+    /// The version that is declared for its re-executed service.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_version: Option<String>,
     /// `None` unless it replicates files.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -213,6 +225,7 @@ impl Default for Details {
             has_digest: None,
             runs_commands: false,
             accepts_loss: false,
+            service_version: None,
             programs: None,
             certificate_expiry: [].into(),
             unusable_credentials: Vec::new(),

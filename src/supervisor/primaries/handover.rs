@@ -2,11 +2,11 @@
 //! refused afterwards, and waits for the running ones.
 
 use crate::{
-    actors::{NodeList, RunningWrites},
+    actors::{NodeList, RunningWrites, Sidecars},
     rules::{
         election::Primary,
         epoch::Epoch,
-        failover::handover_delay,
+        failover::{HANDOVER_MAX, handover_delay},
         ids::{NodeId, RepositoryId, Storage},
     },
     telemetry,
@@ -29,7 +29,7 @@ const HOLD: Duration = Duration::from_secs(1);
 const RESPONSE: Duration = Duration::from_millis(500);
 /// Maximum pause between two requests to a node whose writes have not ended.
 const POLL_MAX: Duration = Duration::from_millis(50);
-/// Time after which a wait for running writes that no change has continued is forgotten.
+/// Time beyond its limit after which a wait for running writes that no change has continued is forgotten.
 const ABANDONED: Duration = Duration::from_secs(60);
 
 /// A repository under one epoch.
@@ -62,13 +62,18 @@ pub(crate) struct HeldWrites {
 pub(crate) struct Handover<C> {
     transport: Arc<dyn Transport<Connection = C>>,
     nodes: watch::Receiver<NodeList<C>>,
-    /// Since when changes have waited. Lookups take turns with each other, and must share the limit.
-    since: Mutex<BTreeMap<Term, Instant>>,
+    sidecars: Arc<Sidecars>,
+    /// Since when changes have waited, with their limit. Lookups take turns with each other, and must share it.
+    since: Mutex<BTreeMap<Term, (Instant, Duration)>>,
 }
 
 impl<C: Clone + Send + Sync + 'static> Handover<C> {
-    pub(crate) fn new(transport: Arc<dyn Transport<Connection = C>>, nodes: watch::Receiver<NodeList<C>>) -> Self {
-        Self { transport, nodes, since: Mutex::default() }
+    pub(crate) fn new(
+        transport: Arc<dyn Transport<Connection = C>>,
+        nodes: watch::Receiver<NodeList<C>>,
+        sidecars: Arc<Sidecars>,
+    ) -> Self {
+        Self { transport, nodes, sidecars, since: Mutex::default() }
     }
 
     /// Asks the node of these primaries to hold back new writes, and returns when the running ones of at least one repository have ended.
@@ -102,7 +107,7 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
     pub(crate) async fn drain(&self, primary: &Primary) {
         let (Some(connection), began) = (self.connection(primary, &primary.storage), Instant::now()) else { return };
         while let Ok(Some(idle)) = timeout(RESPONSE, self.transport.drain_writes(&connection, primary, HOLD)).await {
-            match handover_delay(idle, began.elapsed()) {
+            match handover_delay(idle, began.elapsed(), HANDOVER_MAX) {
                 Duration::ZERO => return,
                 delay => sleep(delay.min(POLL_MAX)).await,
             }
@@ -150,15 +155,18 @@ impl<C: Clone + Send + Sync + 'static> Handover<C> {
             let is_held = timeout(RESPONSE, self.transport.hold(connection, primary, HOLD)).await.unwrap_or(false);
             return if is_held { Writes::Ended } else { Writes::NotHeld };
         };
+        let node = NodeId::new(primary.virtual_storage.clone(), primary.storage.clone());
+        let limit = self.sidecars.handover_max(&node).unwrap_or(HANDOVER_MAX);
+        let is_recent = |(since, limit): &(Instant, Duration)| since.elapsed() < limit.saturating_add(ABANDONED);
         let mut all = self.since.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (primary.repository, primary.epoch);
-        let since = all.remove(&key).filter(|since| since.elapsed() < ABANDONED).unwrap_or(asked);
-        let delay = handover_delay(idle, since.elapsed());
+        let since = all.remove(&key).filter(is_recent).map_or(asked, |(since, _)| since);
+        let delay = handover_delay(idle, since.elapsed(), limit);
         if delay.is_zero() {
             return if idle.is_zero() { Writes::Overdue } else { Writes::Ended };
         }
-        all.retain(|_, since| since.elapsed() < ABANDONED);
-        all.insert(key, since);
+        all.retain(|_, wait| is_recent(wait));
+        all.insert(key, (since, limit));
         Writes::Running(delay)
     }
 }

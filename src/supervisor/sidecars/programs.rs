@@ -6,7 +6,7 @@ use crate::{
     rules::{
         election::{Target, check_switchover},
         ids::{NodeId, RepositoryId, VirtualStorage},
-        sidecar::{Check, CheckKind, next_in_turn},
+        sidecar::{Check, CheckKind, SupervisorMessage, next_in_turn},
     },
     store::ElectionSnapshot,
     supervisor::{
@@ -14,10 +14,13 @@ use crate::{
         primaries::{Occasion, RunningWrite},
     },
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
 
 /// The number of former primaries that are read.
 const HISTORY: u32 = 32;
+/// Maximum wait for the output of a program, which its sidecar has in memory.
+const OUTPUT_MAX: Duration = Duration::from_secs(2);
 
 impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     /// Whether the nodes of this virtual storage are sidecars with `--files`. Known once one has served, also while all are down.
@@ -25,6 +28,17 @@ impl<C: Clone + Send + Sync + 'static> Supervisor<C> {
     #[must_use]
     pub fn replicates_files(&self, of: &VirtualStorage) -> bool {
         self.inner.shared.epoch_logs.replicates_files(of)
+    }
+
+    /// The last lines that the program of this path has written on a node. They may hold secrets.
+    #[doc(hidden)]
+    pub async fn program_output(&self, node: &NodeId, path: &str) -> Result<Vec<String>, Error> {
+        let failed = |why| Error::Sidecar { storage: node.storage.clone(), why };
+        let sidecars = &self.inner.sidecars;
+        sidecars.version(node).map_err(failed)?;
+        sidecars.handover_max(node).ok_or_else(|| failed("its release keeps no output".to_owned()))?;
+        let response = sidecars.exchange(node, |number| SupervisorMessage::Output(path.to_owned(), number));
+        Ok(timeout(OUTPUT_MAX, response).await.map_err(|_| Error::Timeout(OUTPUT_MAX))?.map_err(failed)?.output)
     }
 
     pub(in crate::supervisor) fn program_waker(&self) -> ChildSpec {

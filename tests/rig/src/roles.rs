@@ -6,12 +6,18 @@ use std::{fs, net::TcpStream, process::Command};
 impl Site {
     /// Starts a sidecar with the blob service as its child. The service's data is in `NAME`, the sidecar's in `NAME/quorate`.
     pub fn sidecar(&self, name: &str) {
+        self.sidecar_with(name, &[]);
+    }
+
+    /// The same with further flags of the sidecar.
+    pub fn sidecar_with(&self, name: &str, flags: &[&str]) {
+        let start = [&["quorate", "sidecar"], flags].concat().join(" ");
         fs::create_dir_all(self.path(name)).unwrap();
         let listen = self.address(name);
         let service = self.address(&format!("{name}-service"));
         until("the former service has ended", || TcpStream::connect(service).is_err());
         let line = format!(
-            "quorate sidecar --name={name} --listen={listen} --data={name}/quorate --service=tcp://{service} \
+            "{start} --name={name} --listen={listen} --data={name}/quorate --service=tcp://{service} \
              -- quorate storage --plain --name=any --listen={service} --data={name}"
         );
         self.start(name, &mut self.command(&line));

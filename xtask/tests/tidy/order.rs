@@ -39,7 +39,7 @@ const ORDERS: &[(&str, &[&str])] = &[
     ),
     (
         "files/src/",
-        &["front", "call", "run", "program", "view", "image options", "cut placeholders", "gate symlink tree"],
+        &["front", "call tools", "run", "program", "view", "image options", "cut placeholders", "gate symlink tree"],
     ),
     (
         "server/src/",

@@ -39,7 +39,6 @@ fn fill(run: &Run) -> JoinHandle<io::Result<()>> {
 #[test]
 fn only_cuts_change_the_image_and_fsync_does_not_wait_for_one() {
     let run = Run::on_empty_image(Fsync::Defer);
-    assert!(run.view.began_empty());
     fs::write(run.path("file"), "confirmed").unwrap();
     run.cut();
     fs::write(run.path("file"), "lost").unwrap();
@@ -47,7 +46,6 @@ fn only_cuts_change_the_image_and_fsync_does_not_wait_for_one() {
     assert_eq!(pending(&run), Pending::Operations);
 
     let run = run.restart();
-    assert!(!run.view.began_empty());
     assert_eq!(fs::read(run.path("file")).unwrap(), b"confirmed");
     assert_eq!(pending(&run), Pending::Nothing);
 }

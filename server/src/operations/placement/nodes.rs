@@ -11,7 +11,10 @@ use crate::{
 use quorate::{
     Error, Supervisor,
     placement::{NodeUsage, PlacementError},
-    rules::ids::{NodeId, Zone},
+    rules::{
+        health::Verdict,
+        ids::{NodeId, Zone},
+    },
 };
 
 pub(super) async fn add<C: Clone + Send + Sync + 'static>(
@@ -47,9 +50,15 @@ pub(super) async fn add<C: Clone + Send + Sync + 'static>(
             format!("{have} no replication factor, and so a replica on each new node: `quorate replication-factor --all` sets one")
         }));
     }
-    let (result, notes) = (text.clone(), details.clone());
+    let result = text.clone();
+    let mut notes = details.clone();
     let work = async move {
         at.add_node(&node, &address, zone).await?;
+        if at.health_consensus().is_none_or(|known| known.verdict(&node) != Verdict::Healthy) {
+            notes.push(format!(
+                "{storage} is not healthy yet, and gets no replica until it is: see `quorate node {storage}`"
+            ));
+        }
         let mut report = done(result, address);
         (report.details, report.next) = (notes, Some("quorate rebalance".to_owned()));
         Ok(report)

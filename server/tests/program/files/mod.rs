@@ -8,6 +8,7 @@ mod processes;
 mod program;
 mod routing;
 mod stored;
+mod upgrades;
 
 use quorate_blobs::proto::{Blob, GetRequest, blobs_client::BlobsClient};
 use quorate_test_rig::{Site, binary, child_command, find_processes, needs, until};

@@ -24,7 +24,7 @@ impl Files {
     }
 
     /// Each start of the program runs this script first, with the view as `$0`.
-    fn with_prelude(script: &str) -> Self {
+    pub(super) fn with_prelude(script: &str) -> Self {
         let mut files = Self::new(&[]);
         files.command.splice(..0, ["sh", "-c", &format!("{script}\nexec \"$@\""), "{dir}"].map(str::to_owned));
         files

@@ -154,6 +154,7 @@ fn streams_hold_nothing_up_and_end_so_that_clients_reconnect() {
     // A switchover and a stop also succeed after they have waited in vain, but then log that writes have outlasted them.
     let log = files.site.log("s1");
     assert!(log.contains("primary node changed") && !log.contains("writes have outlasted"), "{log}");
+    assert!(NODES.iter().all(|node| !files.log(node).contains("writes have outlasted")));
 }
 
 #[test]
