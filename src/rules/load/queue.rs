@@ -146,9 +146,10 @@ impl Queue {
             return false;
         }
         let own = self.flows.get(&arrival.flow()).map_or(0, |calls| calls.waiting.len());
-        let ahead = own.saturating_add(1).saturating_mul(self.ranks.len()).min(self.waiting.len());
-        let latency = self.limit.latency(arrival.method);
-        let is_too_long = self.drain_rate.is_too_long(now, ahead.saturating_mul(SLOWDOWN), arrival.timeout, latency);
+        // The margin is only for the flows that make the queue long, so a quiet repository is not refused for it.
+        let turns = own.saturating_mul(SLOWDOWN).saturating_add(1);
+        let ahead = turns.saturating_mul(self.ranks.len()).min(self.waiting.len().saturating_mul(SLOWDOWN));
+        let is_too_long = self.drain_rate.is_too_long(now, ahead, arrival.timeout, self.limit.latency(arrival.method));
         (is_too_long && self.limit.is_saturated(now)) || self.waiting.len() >= WAITING_MAX
     }
 
