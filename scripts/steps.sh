@@ -8,7 +8,7 @@ ci_tests=(servers histories etcd nodes page mounts)
 ci_checks=(format style shared-build clippy rustdoc services)
 # What only scripts/verify runs, the longest last.
 verify_only=(
-  public-api deny features searches clients conformance counters helm systemd stopped-library fsx mmap temporal optuna
+  public-api deny features searches clients conformance counters helm systemd kubernetes stopped-library fsx mmap temporal optuna
   embedded libraries upgrade drills growth patroni etcd-benchmark sidecar-defects simulation-defects guards
 )
 all_steps=(basic build "${ci_tests[@]}" "${ci_checks[@]}" "${verify_only[@]}")
@@ -129,6 +129,7 @@ perform() {
     counters) need node && binaries && examples/counters/test "$program" ;;
     helm) need python postgres openssl && binaries && packaging/helm/test "$program" ;;
     systemd) need mmdebstrap ip rsync openssl procps && optimized_binary && packaging/systemd/test "$optimized" ;;
+    kubernetes) need mmdebstrap ip openssl procps && optimized_binary && packaging/helm/test-kubernetes "$optimized" ;;
     services) need go python node java && "$histories/services/build" ;;
     stopped-library)
       need "${history_tools[@]}" python && binaries &&
@@ -152,7 +153,7 @@ perform() {
       ;;
     growth) need go python postgres sqlite3 && optimized_binary && server/tests/drills/run "$optimized" growth ;;
     patroni)
-      need go python postgres sqlite3 etcd procps patroni && optimized_binary &&
+      need go python postgres sqlite3 etcd procps openssl patroni && optimized_binary &&
         server/tests/drills/run "$optimized" patroni
       ;;
     etcd-benchmark)

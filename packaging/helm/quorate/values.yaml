@@ -43,6 +43,10 @@ nodes:
   files: false
   # With `files`: a device plugin's resource for /dev/fuse, as in example.com/fuse. The container then has SYS_ADMIN instead of being privileged.
   fuseResource: ""
+  # With `files`: how long a changed program may take to serve. Otherwise its repository moves back, and the update stops.
+  trialSeconds: 60
+  # Without `files`: the service's version, within which replicas are compared. Default: `image`.
+  version: ""
   # Without `files`, where the service listens: a Unix socket, or tcp://127.0.0.1:PORT.
   address: unix:///run/quorate/service.sock
   # More flags of `quorate sidecar`, as in --log-age=4h.

@@ -168,10 +168,12 @@ def bad_values():
 def script_fits_former_pods():
     """Kubernetes updates the ConfigMap in running pods, which keep their binary and their arguments."""
     script = render()["ConfigMap", "notes-config"]["data"]["node.sh"]
+    # Only new pods pass the argument that leads there.
+    script = re.sub(r"await_trial\(\) \{.*?\n\}", "", script, flags=re.DOTALL)
     released = (SOURCE / "server/tests/released/da580a7b/commands.json").read_text()
     unknown = [flag for flag in re.findall(r"--[a-z-]+", script) if f'"{flag}"' not in released]
     assert not unknown, unknown
-    assert {"start", "service", "ready", "stop"} <= set(re.findall(r"^(\w+)\)$", script, re.MULTILINE))
+    assert {"start", "service", "ready", "stop"} <= set(re.findall(r"^(\w+)[ |\w-]*\)$", script, re.MULTILINE))
     say("the nodes' script fits pods of the former release")
 
 

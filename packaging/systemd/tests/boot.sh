@@ -1,8 +1,10 @@
 # shellcheck shell=bash
-# Process 1 of a machine, in its new namespaces: gives the root directory $1 what a kernel would, and starts systemd.
+# Process 1 of a machine, in its new namespaces: gives the root directory $1 what a kernel would, and starts systemd or the command $2….
 set -euo pipefail
 [ $$ -eq 1 ]
 cd "$1"
+shift
+[ $# -gt 0 ] || set -- /lib/systemd/systemd
 
 mount -t proc proc proc
 mount --bind -o ro proc/sys proc/sys
@@ -23,4 +25,4 @@ hash -r
 umount --lazy /former
 mount --make-rshared /
 exec env -i container=other /usr/bin/setpriv \
-  --bounding-set=-sys_time,-sys_module,-sys_rawio,-syslog,-audit_control,-audit_read,-wake_alarm /lib/systemd/systemd
+  --bounding-set=-sys_time,-sys_module,-sys_rawio,-syslog,-audit_control,-audit_read,-wake_alarm "$@"

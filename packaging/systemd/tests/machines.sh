@@ -1,9 +1,9 @@
 # shellcheck shell=bash
 # Machines in namespaces, each with systemd on a copy of $IMAGE. Machine N has the address 10.0.0.N.
 
-# await WHAT COMMAND...: fails the test if the command does not succeed within two minutes.
+# await WHAT COMMAND...: fails the test if the command does not succeed within two minutes, or $PATIENCE seconds.
 await() {
-  local what=$1 end=$((SECONDS + 120))
+  local what=$1 end=$((SECONDS + ${PATIENCE:-120}))
   shift
   until "$@" >"$SITE/awaited" 2>&1; do
     ((SECONDS < end)) || { cat "$SITE/awaited" && echo "waited in vain until $what" && exit 1; }
@@ -54,12 +54,18 @@ on() {
 power_on() {
   local own=$CGROUP/m$1-$RANDOM
   mkdir "$own"
+  boot "$1" "$own"
+}
+
+# boot N CGROUPS [COMMAND...]: the groups are separated by white space, and the command replaces systemd.
+boot() {
+  local group
   plug "$1"
   (
-    echo $BASHPID >"$own/cgroup.procs"
+    for group in $2; do echo $BASHPID >"$group/cgroup.procs"; done
     echo $BASHPID >"$SITE/m$1/pid"
     exec nsenter --net="/run/netns/m$1" unshare --mount --pid --uts --ipc --cgroup --fork --kill-child \
-      bash "$(dirname "${BASH_SOURCE[0]}")/boot.sh" "$SITE/m$1/root"
+      bash "$(dirname "${BASH_SOURCE[0]}")/boot.sh" "$SITE/m$1/root" "${@:3}"
   ) </dev/null >>"$SITE/m$1/console" 2>&1 &
   disown
 }

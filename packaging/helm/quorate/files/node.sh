@@ -1,7 +1,7 @@
 #!/bin/sh
-# The entrypoint, readiness probe and preStop hook of a node: node.sh start FLAGS… | ready DRAIN | stop DRAIN WAIT
-# DRAIN and WAIT are seconds.
-# During an upgrade, pods of the former release get this text too. So it keeps their steps, and uses no flag that their binary lacks.
+# The entrypoint, readiness probe and preStop hook of a node: node.sh start FLAGS… | ready DRAIN [TRIAL] | stop DRAIN WAIT
+# DRAIN, TRIAL and WAIT are seconds.
+# During an upgrade, pods of the former release get this text too. So it keeps their steps, and only TRIAL leads to a flag that their binary lacks.
 set -eu
 tls=/etc/quorate/tls
 run=/run/quorate
@@ -22,19 +22,37 @@ fail() {
     echo "$POD_NAME $1"
     exit 1
 }
+# A changed program must serve before the next pod stops. It is tried once for each container, because a failure pauses the service.
+# That runs in the background, where the probe's timeout cannot cut it off.
+await_trial() {
+    if [ ! -e $run/trying ]; then
+        : >$run/trying
+        (
+            result=$(quorate trial "$POD_NAME" --within "$1s" --reason "its pod has started" --yes 2>&1) && result=passed
+            echo "${result:-no result}" >$run/trial
+        ) </dev/null >/dev/null 2>&1 &
+    fi
+    [ -s $run/trial ] || fail "tries its program"
+    read -r result <$run/trial
+    [ "$result" != passed ] || return 0
+    # Any other error has tried nothing.
+    contains "$result" "does not serve on" || rm $run/trying $run/trial
+    fail "has not passed its trial: $result"
+}
 
 case $1 in
 start)
     shift
     # The directory outlives a crashed container.
-    rm -f $run/caught-up $run/service.sock
+    rm -f $run/caught-up $run/trying $run/trial $run/service.sock
     date +%s >$run/started
     export IMAGE_SSL_CERT_FILE="${SSL_CERT_FILE-}" SSL_CERT_FILE=$tls/ca.crt
     exec /opt/quorate/quorate sidecar --certificate $tls/tls.crt --key $tls/tls.key \
         --tls-certificate $tls/tls.crt --tls-key $tls/tls.key --tls-ca $tls/ca.crt "$@"
     ;;
-service)
-    # The sidecar starts the service through this step, so that the service keeps the CAs of its image.
+service | own-cas)
+    # The sidecar starts the service through this step, so that the service keeps the CAs of its image. Debian has an executable with the
+    # first name, which the sidecar would report as the program.
     shift
     SSL_CERT_FILE=$IMAGE_SSL_CERT_FILE
     [ -n "$SSL_CERT_FILE" ] || unset SSL_CERT_FILE
@@ -51,6 +69,7 @@ ready)
     fi
     outdated=$(quorate repo outdated --node "$POD_NAME" -o jsonl)
     [ -z "$outdated" ] || fail "is catching up: quorate repo outdated --node $POD_NAME"
+    [ $# -lt 3 ] || await_trial "$3"
     : >$run/caught-up
     ;;
 stop)

@@ -49,12 +49,15 @@ spec:
             {{- if $nodes.files }}
             - --files
             - --user={{ int $nodes.user }}:{{ int $nodes.user }}
+            # The fingerprint of the command and its executable lacks these.
+            - --service-version={{ toJson (list $nodes.image $nodes.env) | sha256sum }}
             {{- else }}
+            - {{ print "--service-version=" ($nodes.version | default $nodes.image) | quote }}
             - {{ print "--service=" $nodes.address | quote }}
             {{- end }}
             - --join
             - --advertise=tls://$(POD_NAME).{{ $domain }}:2305
-            {{- range concat ($nodes.sidecarArgs | default list) (list "--" "sh" $script "service") $nodes.command }}
+            {{- range concat ($nodes.sidecarArgs | default list) (list "--" "sh" $script "own-cas") $nodes.command }}
             - {{ toJson . }}
             {{- end }}
           env:
@@ -78,7 +81,7 @@ spec:
             terminationGracePeriodSeconds: 30
           # Readiness paces updates and evictions, and routes nothing.
           readinessProbe:
-            exec: {command: [sh, {{ $script }}, ready, "{{ int $nodes.drainSeconds }}"]}
+            exec: {command: [sh, {{ $script }}, ready, "{{ int $nodes.drainSeconds }}"{{ if $nodes.files }}, "{{ int $nodes.trialSeconds }}"{{ end }}]}
             # Not minReadySeconds, which a parallel StatefulSet ignores before Kubernetes 1.34.
             initialDelaySeconds: {{ int .Values.settleSeconds }}
             periodSeconds: 5
@@ -95,7 +98,7 @@ spec:
             runAsUser: 0
             readOnlyRootFilesystem: true
             {{- if $nodes.fuseResource }}
-            capabilities: {drop: [ALL], add: [SYS_ADMIN, SYS_CHROOT, SETUID, SETGID]}
+            capabilities: {drop: [ALL], add: [SYS_ADMIN, SYS_CHROOT, SETUID, SETGID, KILL]}
             # The default profile forbids mounts.
             appArmorProfile: {type: Unconfined}
             {{- else }}
