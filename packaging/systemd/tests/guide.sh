@@ -105,25 +105,38 @@ renew() {
   say "certificates are renewed"
 }
 
-# silence MACHINE: the primary's, or the database's. A client writes through the router of another machine.
+# The milliseconds that the program's last start has taken, by the log of its sidecar.
+start_time() {
+  local primary
+  primary=$(cli primary main)
+  on "${primary:1:1}" journalctl --unit quorate-sidecar --output cat |
+    awk -F 'took=' '/the program serves/ { took = $2 ~ /ms/ ? $2 + 0 : $2 * 1000 } END { printf "%d", took }'
+}
+
+# silence MACHINE: the primary's, or the database's. A client writes through the router of another machine, and waits at most 2 s beyond
+# the program's start. Each write includes the start of etcdctl, which the shortest one stands for.
 silence() {
-  local router=$(($1 % 3 + 1)) written=0 longest=0 began took end=$((SECONDS + 10))
+  local router=$(($1 % 3 + 1)) written=0 longest=0 shortest=30000 start=0 began took end
   if [ "$1" != 9 ]; then
     cli switchover main --to "g$1" --wait --yes >/dev/null
     etcd_on $router put key moved >/dev/null
     await "the cluster is well" cli check
   fi
   unplug "$1"
+  end=$((SECONDS + 10))
   while ((SECONDS < end)); do
     began=${EPOCHREALTIME/./}
     etcd_on $router put "silent/$1/$written" value >/dev/null
     took=$(((${EPOCHREALTIME/./} - began) / 1000))
-    longest=$((took > longest ? took : longest)) written=$((written + 1))
+    longest=$((took > longest ? took : longest)) shortest=$((took < shortest ? took : shortest)) written=$((written + 1))
   done
   plug "$1"
   await "the cluster is well" cli check
   [ "$(etcd_on $router get --prefix "silent/$1/" --keys-only | grep -c .)" -eq $written ]
-  say "machine $1 is silent for 10 s: all $written writes succeed, the longest in $longest ms"
+  [ "$1" = 9 ] || start=$(start_time)
+  local result="all $written writes succeed, and the gap is $((longest - shortest)) ms, of which the program starts for $start ms"
+  ((longest - shortest <= start + 2000)) || { echo "too slow: $result" && exit 1; }
+  say "machine $1 is silent for 10 s: $result"
 }
 
 boot_without_database() {
