@@ -58,4 +58,7 @@ pub use options::{Fsync, Options};
 #[cfg(target_os = "linux")]
 pub use program::run_keeper;
 #[cfg(target_os = "linux")]
-pub use {run::ToolFailure, tools::run_tool};
+pub use {
+    run::ToolFailure,
+    tools::{RunningTool, start_tool},
+};

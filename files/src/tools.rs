@@ -6,12 +6,14 @@ use crate::{
     program::{Tool, messages},
     run::{Leads, ToolFailure},
 };
+use futures_util::FutureExt as _;
 use quorate::rules::backoff::Backoff;
 use rustix::{net::sockopt::socket_peercred, process::geteuid};
 use serde::{Deserialize, Serialize};
 use std::{
     ffi::OsString,
     fs, io,
+    net::Shutdown,
     os::{
         fd::AsFd as _,
         linux::net::SocketAddrExt as _,
@@ -52,9 +54,25 @@ fn is_root_or(user: u32, peer: &UnixStream) -> bool {
     socket_peercred(peer).is_ok_and(|peer| peer.uid.is_root() || peer.uid.as_raw() == user)
 }
 
+/// A tool that a sidecar runs for this process. It is killed if this process ends.
+pub struct RunningTool(UnixStream);
+
+impl RunningTool {
+    /// Kills it. [`RunningTool::wait`] then tells whether it had an effect.
+    pub fn cancel(&self) {
+        _ = self.0.shutdown(Shutdown::Write);
+    }
+
+    /// Blocks until its changes are replicated, or it has failed.
+    pub fn wait(&self) -> Result<(), ToolFailure> {
+        let lost = |_| ToolFailure { why: "the sidecar has ended".to_owned(), may_have_changed: true };
+        messages::receive(&self.0).map_err(lost)?
+    }
+}
+
 /// Has the sidecar with this `--data` stop the program of a repository, run a command with this process's standard streams in its
-/// directory, and replicate the result. Blocks. If this process ends, the command is killed.
-pub fn run_tool(directory: &Path, path: String, command: Vec<OsString>) -> Result<(), ToolFailure> {
+/// directory, and replicate the result.
+pub fn start_tool(directory: &Path, path: String, command: Vec<OsString>) -> Result<RunningTool, ToolFailure> {
     let connect = || {
         let (address, owner) = locate(directory)?;
         let socket =
@@ -72,10 +90,9 @@ pub fn run_tool(directory: &Path, path: String, command: Vec<OsString>) -> Resul
         _ = send();
         Ok(socket)
     };
-    let socket =
-        connect().map_err(|why| ToolFailure::without_effect(format!("--data {}: {why}", directory.display())))?;
-    messages::receive(&socket)
-        .map_err(|_| ToolFailure { why: "the sidecar has ended".to_owned(), may_have_changed: true })?
+    connect()
+        .map(RunningTool)
+        .map_err(|why| ToolFailure::without_effect(format!("--data {}: {why}", directory.display())))
 }
 
 /// Must be called inside a tokio runtime. The result serves operators until it is dropped.
@@ -114,9 +131,6 @@ async fn serve(socket: UnixStream, leads: Arc<Leads>) -> io::Result<()> {
     };
     let (socket, path, tool) = quorate::elsewhere(read).await??;
     let mut socket = tokio::net::UnixStream::from_std(socket)?;
-    let outcome = tokio::select! {
-        outcome = leads.run_tool(&path, tool) => outcome,
-        _ = socket.read_u8() => return Ok(()),
-    };
+    let outcome = leads.run_tool(&path, tool, socket.read_u8().map(drop)).await;
     timeout(TRANSFER_MAX, socket.write_all(&messages::encode(&outcome)?)).await?
 }

@@ -34,12 +34,15 @@ use std::{
     path::Path,
     process::{Command, ExitCode, ExitStatus, Stdio},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 /// The `argv[0]` of all stages.
 const NAME: &str = "quorate-keeper";
 /// The exit code of shells for that.
 const NOT_STARTED: u8 = 127;
+/// How long the processes of a tool may outlive it.
+const LEFTOVERS_MAX: Duration = Duration::from_secs(5);
 
 /// What a program of root keeps: enough to use its files and to change its user.
 const KEPT_CAPABILITIES: CapabilitySet = CapabilitySet::CHOWN
@@ -194,18 +197,24 @@ fn start(socket: &UnixStream, children: &Arc<Mutex<Children>>, command: &mut Com
 }
 
 /// Reaps orphans too, until all processes have ended as expected. After an error the run must end.
-fn reap(socket: &UnixStream, children: &Mutex<Children>) -> io::Result<()> {
+fn reap(socket: &UnixStream, children: &Arc<Mutex<Children>>) -> io::Result<()> {
     loop {
         let (child, status) = match process::wait(WaitOptions::empty()) {
             Ok(Some((child, status))) => (child, ExitStatus::from_raw(status.as_raw())),
             Ok(None) => continue,
-            Err(Errno::CHILD) => return messages::send(socket, &Event::Exited),
+            Err(Errno::CHILD) => {
+                lock(children).expected = Expected::Stop;
+                return messages::send(socket, &Event::Exited);
+            }
             Err(error) => return Err(error.into()),
         };
         let Children { started, expected } = &mut *lock(children);
         let cause = match (started.iter().position(|known| *known == child), *expected) {
             (None, _) | (_, Expected::Stop) => continue,
-            (Some(0), Expected::ToolSuccess) if status.success() => continue,
+            (Some(0), Expected::ToolSuccess) if status.success() => {
+                fail_after_leftovers(socket.try_clone()?, Arc::clone(children))?;
+                continue;
+            }
             (Some(0), Expected::ToolSuccess) => format!("the tool has ended with {status}"),
             (Some(0), _) if status.success() => {
                 format!("the program has ended with {status}; it must stay in the foreground")
@@ -220,6 +229,18 @@ fn reap(socket: &UnixStream, children: &Mutex<Children>) -> io::Result<()> {
         };
         return Err(io::Error::other(cause));
     }
+}
+
+/// Killing what a tool has left could replicate half of its work, and waiting for it keeps the program stopped.
+fn fail_after_leftovers(socket: UnixStream, children: Arc<Mutex<Children>>) -> io::Result<()> {
+    let watch = move || {
+        std::thread::sleep(LEFTOVERS_MAX);
+        if lock(&children).expected == Expected::ToolSuccess {
+            let why = format!("the tool has left processes that still run after {LEFTOVERS_MAX:?}");
+            report(&socket, Err(io::Error::other(why)));
+        }
+    };
+    std::thread::Builder::new().spawn(watch).map(drop)
 }
 
 fn drop_privileges(uid: &OsStr, gid: &OsStr) -> io::Result<()> {

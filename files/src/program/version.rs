@@ -18,6 +18,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// These only start another executable, which is then the program.
 const WRAPPERS: [&str; 7] = ["env", "sh", "bash", "dash", "nice", "setpriv", "taskset"];
+/// Files with these extensions are a part of the program, and so is any that its first argument names. Others may differ between nodes.
+const CODE: [&str; 8] = ["dll", "jar", "js", "mjs", "php", "py", "rb", "sh"];
 /// The file in `--data` that has the last version which has served.
 const SERVED_FILE: &str = "served";
 
@@ -61,17 +63,27 @@ fn file_name(word: &OsStr) -> String {
     Path::new(word).file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// The name of the program's executable, and the files that make it up: the executable, and a script or configuration in the next word.
+/// The name of the program's executable, and the files that make it up.
 fn parts(command: &[OsString]) -> (String, Vec<PathBuf>) {
     let is_wrapper = |word: &OsString| WRAPPERS.contains(&file_name(word).as_str());
-    let is_program = |word: &OsString| !is_wrapper(word) && find_executable(word).is_ok();
-    let start = match command.first() {
-        Some(first) if is_wrapper(first) => command.iter().position(is_program).unwrap_or(0),
-        _ => 0,
-    };
-    let Some(executable) = command.get(start) else { return Default::default() };
-    let script = command.get(start + 1).map(PathBuf::from).filter(|script| script.is_file());
-    (file_name(executable), find_executable(executable).into_iter().chain(script).collect())
+    let mut words = command.to_vec();
+    if command.first().is_some_and(is_wrapper) {
+        // A shell's script comes last, because its other commands are seldom the program.
+        let scripts =
+            command.windows(2).filter(|pair| pair[0].to_str().is_some_and(|flag| ["-c", "-ec"].contains(&flag)));
+        for script in scripts.map(|pair| pair[1].to_string_lossy()) {
+            let last = script.rsplit_once("exec ").map_or(&*script, |(_, last)| last);
+            words.extend(last.split(|c: char| c.is_whitespace() || "'\";&|()".contains(c)).map(Into::into));
+        }
+        let start = words.iter().position(|word| !is_wrapper(word) && find_executable(word).is_ok());
+        words.drain(..start.unwrap_or(0));
+    }
+    let Some((executable, arguments)) = words.split_first() else { return Default::default() };
+
+    let is_code = |file: &Path| file.extension().is_some_and(|extension| CODE.iter().any(|code| extension == *code));
+    let files = arguments.iter().map(PathBuf::from).enumerate();
+    let files = files.filter(|(place, file)| (*place == 0 || is_code(file)) && file.is_file()).map(|(_, file)| file);
+    (file_name(executable), find_executable(executable).into_iter().chain(files).collect())
 }
 
 fn add_file(digest: &mut Xxh3, file: &Path) -> io::Result<()> {
@@ -210,6 +222,16 @@ mod tests {
         assert_ne!(seen(&running, "red"), first);
         fs::write(&server, "another").unwrap();
         assert_ne!(seen(&running, "blue"), first);
+    }
+
+    #[test]
+    fn a_program_is_found_in_a_script_of_a_shell_and_its_code_behind_flags() {
+        let directory = tempfile::tempdir().unwrap();
+        let code = directory.path().join("app.jar");
+        fs::write(&code, "").unwrap();
+        let script = format!("sleep 1; exec true -jar '{}' \"$0\"", code.display());
+        let (name, files) = parts(&["sh", "-c", &script, "{dir}"].map(Into::into));
+        assert_eq!((name.as_str(), files), ("true", vec![find_executable("true".as_ref()).unwrap(), code]));
     }
 
     #[test]

@@ -65,14 +65,13 @@ struct Lead {
 }
 
 impl Lead {
-    /// Holds new writes for this time. The result returns when a change of the primary would interrupt nothing that it must wait for.
-    fn prepare_change(&self, within: Duration) -> impl Future<Output = ()> + use<> {
-        self.plans.expect_change(within);
+    /// The result returns when an expected change of the primary would interrupt nothing that it must wait for.
+    fn until_prepared(&self) -> impl Future<Output = ()> + use<> {
         let mut state = self.state.clone();
         async move {
             let State::Running(run) = state.borrow_and_update().clone() else { return };
             tokio::select! {
-                () = run.until_phase(|phase| phase == Phase::Finished || within.is_zero()) => {}
+                () = run.until_phase(|phase| phase == Phase::Finished) => {}
                 _ = state.changed() => {}
             }
         }
@@ -174,7 +173,8 @@ impl Leads {
         let repositories = self.repositories();
         let mut leads = repositories.values().flat_map(|repository| &repository.leads);
         let lead = leads.find(|lead| (lead.claim.repository, lead.claim.epoch) == (repository, epoch));
-        OptionFuture::from(lead.map(|lead| lead.prepare_change(within))).map(drop)
+        lead.inspect(|lead| lead.plans.expect_change(within));
+        OptionFuture::from(lead.filter(|_| !within.is_zero()).map(Lead::until_prepared)).map(drop)
     }
 
     /// The same for all repositories, and for good.
@@ -182,21 +182,35 @@ impl Leads {
         let limit = handover_max(&self.runner.options);
         let repositories = self.repositories();
         let leads = repositories.values().flat_map(|repository| &repository.leads);
-        timeout(limit, join_all(leads.map(|lead| lead.prepare_change(limit + STOP_MAX)))).map(drop)
+        let stopping = leads.inspect(|lead| lead.plans.expect_stop(limit + STOP_MAX));
+        timeout(limit, join_all(stopping.map(Lead::until_prepared))).map(drop)
     }
 
-    /// Stops the program, runs the tool in its place, and starts it again. Dropping the result kills the tool.
-    pub(crate) async fn run_tool(&self, path: &str, tool: Tool) -> Result<(), ToolFailure> {
-        let (reply, outcome) = oneshot::channel();
+    /// Stops the program, runs the tool in its place, and starts it again. The tool is killed when `cancelled` returns.
+    pub(crate) async fn run_tool(
+        &self,
+        path: &str,
+        tool: Tool,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<(), ToolFailure> {
+        let (reply, mut outcome) = oneshot::channel();
+        let (wanted, is_wanted) = oneshot::channel();
         let plans = self.repositories().get_mut(path).and_then(|repository| {
             repository.forget_ended();
             Some(Arc::clone(&repository.latest()?.plans))
         });
         let not_primary = || ToolFailure::without_effect(format!("this node is not the primary of {path:?}"));
-        if !plans.ok_or_else(not_primary)?.order_tool(ToolOrder { tool, reply }) {
+        if !plans.ok_or_else(not_primary)?.order_tool(ToolOrder { tool, is_wanted, reply }) {
             return Err(ToolFailure::without_effect("another tool runs there"));
         }
-        outcome.await.map_err(|_| not_primary())?
+        let outcome = tokio::select! {
+            ended = &mut outcome => ended,
+            () = cancelled => {
+                drop(wanted);
+                outcome.await
+            }
+        };
+        outcome.map_err(|_| not_primary())?
     }
 
     fn find_or_begin(self: &Arc<Self>, primary: Primary) -> watch::Receiver<State> {
@@ -363,14 +377,18 @@ impl Task {
     }
 
     /// A failed tool ends as [`End::Crashed`].
-    async fn run_tool(&self, ToolOrder { tool, mut reply }: ToolOrder, revoked: impl Future<Output = End>) -> End {
+    async fn run_tool(
+        &self,
+        ToolOrder { tool, is_wanted, reply }: ToolOrder,
+        revoked: impl Future<Output = End>,
+    ) -> End {
         let path = &*self.path;
         tracing::info!(path, "{TOOL_RUNS}");
         self.state.send_replace(State::Starting);
         let revoked = async {
             tokio::select! {
                 end = revoked => end,
-                () = reply.closed() => End::Crashed("the operator has left".to_owned()),
+                _ = is_wanted => End::Crashed("the tool was cancelled".to_owned()),
             }
         };
         let mut may_have_changed = false;

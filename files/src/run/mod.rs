@@ -56,7 +56,7 @@ const PROGRAMS_MAX: usize = 256;
 enum End {
     #[error("the primary has changed")]
     Fenced(Claim),
-    #[error("the node's time as primary was interrupted")]
+    #[error("the node is no longer the primary, or takes over again")]
     Interrupted,
     #[error("too few replicas have confirmed the program's files in time")]
     Unconfirmed,

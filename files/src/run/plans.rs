@@ -34,9 +34,11 @@ impl ToolFailure {
     }
 }
 
-/// A tool, and who waits for it. It is killed when they leave.
+/// A tool, and who waits for it.
 pub(super) struct ToolOrder {
     pub(super) tool: Tool,
+    /// The tool is killed when its sender is dropped.
+    pub(super) is_wanted: oneshot::Receiver<()>,
     pub(super) reply: oneshot::Sender<Result<(), ToolFailure>>,
 }
 
@@ -44,6 +46,8 @@ pub(super) struct ToolOrder {
 struct Wishes {
     /// A supervisor means to change the primary before this time.
     change_before: Option<Instant>,
+    /// The same for the end of the sidecar, which no supervisor calls off.
+    stop_before: Option<Instant>,
     /// It waits for the program to stop.
     tool: Option<ToolOrder>,
     is_tool_running: bool,
@@ -51,7 +55,7 @@ struct Wishes {
 
 impl Wishes {
     fn change_before(&self) -> Option<Instant> {
-        self.change_before.filter(|time| *time > Instant::now())
+        self.change_before.max(self.stop_before).filter(|time| *time > Instant::now())
     }
 }
 
@@ -62,6 +66,10 @@ impl Plans {
     /// Replaces the earlier time. Zero calls the change off.
     pub(super) fn expect_change(&self, within: Duration) {
         self.0.send_modify(|wishes| wishes.change_before = Some(Instant::now() + within));
+    }
+
+    pub(super) fn expect_stop(&self, within: Duration) {
+        self.0.send_modify(|wishes| wishes.stop_before = Some(Instant::now() + within));
     }
 
     /// Returns `false` if there is a tool already.

@@ -16,7 +16,7 @@ use quorate::{
         election::{SwitchoverRefusal, Target},
         epoch::Epoch,
         ids::{NodeId, RepositoryId, Storage},
-        sidecar::{ProgramState, ProgramVersion, Programs, ToSidecar},
+        sidecar::{ProgramRun, ProgramState, ProgramVersion, Programs, ToSidecar},
     },
 };
 use std::time::Duration;
@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Between two primaries no node reports a start, for less than this time.
 const HANDOVER_GAP: Duration = Duration::from_secs(3);
+/// The least time that the former version gets to serve again.
+const RETURN_MIN: Duration = Duration::from_secs(15);
 /// A program that crashes at its first calls or timers shows that within this time.
 const SERVES_FOR: Duration = Duration::from_secs(3);
 
@@ -96,10 +98,15 @@ impl<C: Clone + Send + Sync + 'static> Attempt<C> {
             return Ok(done(format!("{program} serves {path} on {storage}."), None));
         };
         let back = match self.move_back(repository, &former).await {
-            Ok(primary) => format!("{path} is back on {primary}"),
+            Ok(Some(primary)) => format!("{path} is back on {primary}"),
+            Ok(None) => format!("No other node serves {path} either"),
             Err(error) => format!("{path} could not move back to {former}: {error}"),
         };
-        let text = format!("{program} does not serve on {storage}: {why}. {back}. Do not change further nodes.");
+        let programs = self.at.sidecar_details().remove(&self.node).and_then(|details| details.programs);
+        let has_served = programs.and_then(|programs| programs.served).is_some_and(|(_, under)| Some(under) >= epoch);
+        let changes = if has_served { " It had begun to serve, so what it has written is on all nodes." } else { "" };
+        let text =
+            format!("{program} does not serve on {storage}: {why}.{changes} {back}. Do not change further nodes.");
         Ok(OperationReport { next: Some(format!("quorate output {}", quoted(path.as_str()))), ..done(text, None) })
     }
 
@@ -213,11 +220,27 @@ impl<C: Clone + Send + Sync + 'static> Attempt<C> {
         }
     }
 
-    /// Returns the primary. A failed program hands over by itself, unless failover is paused.
-    async fn move_back(&self, repository: RepositoryId, former: &Storage) -> Result<Storage, Error> {
-        match self.at.repository(&Target::Id(repository)).await?.facts.primary {
-            Some(primary) if primary != self.node.storage => Ok(primary),
-            _ => self.move_to(repository, former).await.map(|_| former.clone()),
+    /// Returns the node that serves again. A failed program hands over by itself, unless failover is paused.
+    async fn move_back(&self, repository: RepositoryId, former: &Storage) -> Result<Option<Storage>, Error> {
+        let facts = self.at.repository(&Target::Id(repository)).await?.facts;
+        let epoch = match facts.primary {
+            Some(primary) if primary != self.node.storage => facts.epoch,
+            _ => self.move_to(repository, former).await?,
+        };
+        let deadline = Instant::now() + self.within.max(RETURN_MIN);
+        while Instant::now() < deadline {
+            let details = self.at.sidecar_details();
+            let is_back = |(node, run): &(&NodeId, &ProgramRun)| {
+                **node != self.node
+                    && run.repository == repository
+                    && Some(run.epoch) >= epoch
+                    && run.state == ProgramState::Running
+            };
+            if let Some((node, _)) = runs(&details).find(is_back) {
+                return Ok(Some(node.storage.clone()));
+            }
+            sleep(POLL_INTERVAL).await;
         }
+        Ok(None)
     }
 }

@@ -17,3 +17,12 @@ async fn backups_and_restores_need_an_admin_and_sidecars() {
         }
     }
 }
+
+#[actix_web::test]
+async fn the_output_of_programs_needs_an_admin() {
+    for (role, expected) in [(Role::Operator, StatusCode::FORBIDDEN), (Role::Admin, StatusCode::CONFLICT)] {
+        let world = World::with_role(role).await;
+        world.create("a.git").await;
+        assert_eq!(world.send(Method::GET, "/api/v1/output?path=a.git", None).await.0, expected);
+    }
+}

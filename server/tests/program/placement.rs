@@ -102,7 +102,8 @@ fn the_page_gets_the_calls_and_the_progress_of_a_rebuild() {
 fn a_second_name_for_a_sidecar_gets_no_replicas() {
     let cluster = sidecars::cluster(&[]);
     let address = fourth_sidecar(&cluster);
-    change(&cluster, 0, &["add-node", "g0", &address.replace("127.0.0.1", "localhost")]);
+    let said = change(&cluster, 0, &["add-node", "g0", &address.replace("127.0.0.1", "localhost")]);
+    assert!(said.contains("g0 is not healthy yet"), "{said}");
     says(&cluster, "status", "4 of 5 healthy");
     says(&cluster, "status", "its name is g4");
     change(&cluster, 4, &["repo", "move", PATH, "--from=g1", "--to=g0"]);

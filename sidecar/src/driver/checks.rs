@@ -2,7 +2,7 @@
 
 use super::Driver;
 use crate::{
-    payload::{Comparison, Payload, ServiceVersion, VERIFY, purpose},
+    payload::{Comparison, Installation, Payload, ServiceVersion, VERIFY, purpose},
     protocol::{Entry, Event, Input, Obstacle, Position, Purpose, Replica, Route, State},
     reports::findings::{Kind, describe},
     service::{
@@ -79,10 +79,10 @@ impl Driver {
     pub(super) fn note_data_of(&mut self, version: ServiceVersion) {
         let versions = &self.parts.peers.service_versions;
         self.log.head.compared_in = if version == versions.own {
-            version
+            self.parts.installation
         } else {
             versions.note_mixed_data();
-            ServiceVersion::MIXED
+            Installation::MIXED
         };
     }
 

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     log::{Logs, Unreadable},
     options::Options,
-    payload::{Comparison, Payload, version},
+    payload::{Comparison, Installation, Payload, version},
     peers::{LinkObserver, Peers},
     protocol::{self, Call, Claim, Lateness, Refusal, RequestId, Retry, Route, Write},
     reports::{checks::Checks, findings::Findings, progress::SlowWrites, transitions::Transitions},
@@ -58,6 +58,7 @@ pub(crate) struct Parts {
     /// Random. It stands for [`Epochs::continuity`] while that is unknown.
     pub(crate) instance: u64,
 
+    pub(crate) installation: Installation,
     pub(crate) logs: Arc<Logs>,
     pub(crate) service: Arc<Service>,
     pub(crate) peers: Arc<Peers>,

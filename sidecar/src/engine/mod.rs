@@ -27,7 +27,7 @@ use crate::{
     },
     log::{Logs, Store, trim},
     options::Options,
-    payload::{Body, Comparison, Payload},
+    payload::{Body, Comparison, Installation, Payload, ServiceVersion},
     peers::{
         Peers, handshake,
         link::{Network, Stream},
@@ -109,6 +109,7 @@ impl Engine {
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", directory.display())))?;
         let logs = Arc::new(Logs::start(store, name.clone(), Arc::clone(&findings), &tasks)?);
         let positions = Positions::open(directory)?;
+        let installation = Installation::open(directory, ServiceVersion::own(&options));
 
         // Links and digests report to the tasks of repositories, which use them.
         let parts = Arc::new_cyclic(|weak: &Weak<Parts>| {
@@ -153,6 +154,7 @@ impl Engine {
                 options,
                 tasks,
                 instance: random(),
+                installation,
                 logs,
                 service,
                 peers,

@@ -63,9 +63,9 @@ pub(crate) async fn run(parts: Arc<Parts>) {
     }
 }
 
-/// Has the replicas verified whose data was not compared under this version of the service.
+/// Has the replicas verified whose data was not compared under this installation of the service.
 pub(crate) async fn verify_uncompared(parts: Arc<Parts>) {
-    let own = parts.peers.service_versions.own;
+    let own = parts.installation;
     let find = move |store: &Store| {
         let mut uncompared = Vec::new();
         for path in store.paths()? {

@@ -2,7 +2,7 @@
 
 use super::size;
 use crate::{
-    payload::{Comparison, Payload, ServiceVersion, purpose},
+    payload::{Comparison, Installation, Payload, purpose},
     protocol::{Entry, Extent, History, Position, Provenance, Purpose},
 };
 use quorate::rules::time::Timestamp;
@@ -64,9 +64,9 @@ pub(crate) struct Head {
     /// Whether the service has had a write, a restore or an import since the last removal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_data: bool,
-    /// The version of the service under which its data is known to equal the primary's. Under another one it is due for a verification.
-    #[serde(default, skip_serializing_if = "ServiceVersion::is_undeclared")]
-    pub(crate) compared_in: ServiceVersion,
+    /// The installation of the service under which its data is known to equal the primary's. Under another one it is due for a verification.
+    #[serde(default, skip_serializing_if = "Installation::is_first")]
+    pub(crate) compared_in: Installation,
 }
 
 impl Head {

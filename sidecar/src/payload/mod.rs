@@ -10,7 +10,7 @@ pub(crate) mod version;
 
 pub(crate) use metadata::Metadata;
 pub(crate) use purpose::{Comparison, RESTORE, VERIFY, purpose};
-pub(crate) use version::ServiceVersion;
+pub(crate) use version::{Installation, ServiceVersion};
 
 use crate::protocol::Entry;
 use bytes::Bytes;

@@ -72,7 +72,13 @@ const ORDERS: &[(&str, &[&str])] = &[
     ),
     (
         "server/src/operations/",
-        &["cluster", "zones", "drain", "backups jobs placement primaries removal repositories sidecars", "requests"],
+        &[
+            "cluster",
+            "zones",
+            "drain",
+            "backups jobs placement primaries removal repositories sidecars trial",
+            "requests",
+        ],
     ),
     (
         "server/src/overview/",

@@ -58,6 +58,7 @@ fn each_request_keeps_the_name_of_its_function() {
         "getNode",
         "getOverview",
         "getPrimary",
+        "getProgramOutput",
         "getStatus",
         "getWhatIf",
         "importRepositories",
@@ -78,6 +79,7 @@ fn each_request_keeps_the_name_of_its_function() {
         "startOperation",
         "streamChanges",
         "streamEvents",
+        "tryProgram",
         "verify",
     ];
     assert_eq!(names, released);

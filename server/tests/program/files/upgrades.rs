@@ -3,6 +3,7 @@
 use super::{Files, NODES, request};
 use quorate_blobs::proto::Blob;
 use quorate_test_rig::{binary, child_command, until};
+use rustix::process::Signal;
 use std::{fs, io::Write as _, process::Stdio, thread};
 
 /// A process beside the program that saves a file at SIGTERM, and takes its time for that.
@@ -90,9 +91,9 @@ fn what_a_program_writes_at_sigterm_is_replicated_in_a_switchover_and_a_stop_but
     assert_eq!(files.read("saved"), Some(line(first)));
 
     files.until_well();
-    files.signal(second, rustix::process::Signal::STOP);
+    files.signal(second, Signal::STOP);
     until("another node is elected", || files.primary() != second);
-    files.signal(second, rustix::process::Signal::CONT);
+    files.signal(second, Signal::CONT);
     until("the deposed program has ended", || files.programs(second).is_empty());
     files.until_well();
 
@@ -168,6 +169,8 @@ fn a_tool_runs_in_place_of_the_program_and_its_changes_count_only_if_it_succeeds
     assert!(code == Some(4) && said.contains("not the primary"), "{said}");
     let (code, said) = files.exec(primary, "rm first; sync .; sleep 0.3; exit 3", "");
     assert!(code == Some(4) && said.contains("exit status: 3. Nothing was changed"), "{said}");
+    let (code, said) = files.exec(primary, "rm first; sleep 600 >/dev/null 2>&1 &", "");
+    assert!(code == Some(4) && said.contains("has left processes"), "{said}");
     files.assert_written_once("first");
 
     let script = "cat > {dir}/edited; cat first; ! pgrep -x 'program-.*'";
@@ -185,4 +188,37 @@ fn a_tool_repairs_the_files_of_a_program_that_cannot_start() {
     files.site.until_says("s1", "status", "exit status: 17");
     assert_eq!(files.exec(files.primary(), "rm lock", ""), (Some(0), String::new()));
     files.write("repaired");
+}
+
+#[test]
+fn a_cancelled_tool_says_whether_it_has_changed_anything() {
+    let files = Files::new(&[]).serving();
+    let data = format!("--data={}/quorate", files.primary());
+    for (megabytes, code) in [(1, 4), (70, 5)] {
+        let done = files.site.path(&format!("wrote-{megabytes}"));
+        let script = format!("head -c {megabytes}M /dev/zero > large; touch {}; sleep 600", done.display());
+        files.site.spawn("exec", files.site.command(&format!("quorate exec main {data} -- sh -c")).arg(script));
+        until("the tool has written", || done.exists());
+        files.site.signal("exec", Signal::INT);
+        assert_eq!(files.site.wait("exec"), Some(code));
+    }
+}
+
+#[test]
+fn a_trial_says_if_the_version_had_served_and_the_former_one_cannot_go_on() {
+    let mut files = Files::with_prelude("test ! -e $0/schema || exit 17").serving();
+    let changed = files.follower();
+    files.command = Files::with_prelude("touch $0/schema").command;
+    files.site.stop(changed);
+    files.sidecar(changed);
+    // It crashes as soon as its files are replicated.
+    let (code, said) = thread::scope(|scope| {
+        let trial = scope.spawn(|| files.site.ask("s1", &format!("trial {changed} --within=15s --yes")));
+        until("it serves", || files.read("schema").is_some());
+        while !trial.is_finished() && files.primary() == changed {
+            _ = files.put("exit:3", b"");
+        }
+        trial.join().unwrap()
+    });
+    assert!(code == 1 && said.contains("had begun to serve") && said.contains("No other node serves"), "{said}");
 }
