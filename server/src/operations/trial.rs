@@ -200,7 +200,8 @@ impl<C: Clone + Send + Sync + 'static> Attempt<C> {
                 .map(|(_, run)| run);
             match own {
                 Some(run) if run.state == ProgramState::Running => {
-                    if running_since.get_or_insert_with(Instant::now).elapsed() >= SERVES_FOR {
+                    let since = running_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() >= SERVES_FOR {
                         return Ok(());
                     }
                 }
