@@ -102,7 +102,12 @@ async fn a_half_open_connection_to_the_former_address_is_replaced() {
     let names = Names::new(Named::At(address));
     let link = names.open();
     let ms = Duration::from_millis;
-    assert_eq!(link.probe.check(Via::Kept, ms(100)).await, Evidence::Soft(Soft::Timeout));
+    // A connection is half open only once it is made, and a probe can end before that.
+    let is_connected = async || {
+        assert_eq!(link.probe.check(Via::Kept, ms(100)).await, Evidence::Soft(Soft::Timeout));
+        link.probe.host().is_some()
+    };
+    wait::until_async("the kept connection is made", TIMEOUT, is_connected).await;
     assert_eq!(
         link.probe.check(Via::Fresh, ms(100)).await,
         Evidence::Soft(Soft::Timeout),
