@@ -65,7 +65,8 @@ impl Files {
 fn a_drain_lets_a_running_write_finish_for_longer_than_other_nodes_get() {
     let files = Files::new(&["--drain-timeout=25s"]).serving();
     let drained = files.primary();
-    let script = "sh:touch $BLOBS_DIR/lock began; until test -e go; do sleep 0.05; done; sleep 6; rm $BLOBS_DIR/lock";
+    let script = "sh:touch $BLOBS_DIR/lock; echo >>began; until test -e go; do sleep 0.05; done; sleep 6; \
+                  rm $BLOBS_DIR/lock";
     thread::scope(|scope| {
         let write = scope.spawn(|| files.put(script, b""));
         until("the write runs", || files.site.path("began").exists());
@@ -76,6 +77,7 @@ fn a_drain_lets_a_running_write_finish_for_longer_than_other_nodes_get() {
     });
     assert_ne!(files.primary(), drained);
     assert_eq!(files.read("lock"), None);
+    assert_eq!(fs::read_to_string(files.site.path("began")).unwrap(), "\n", "the write was killed, and ran again");
 }
 
 #[test]
