@@ -63,7 +63,7 @@ impl Driver {
         });
     }
 
-    /// For each entry that is logged.
+    /// A write of another version of the service makes the replica due for a verification. One under its own version ends that.
     pub(super) fn note_version(&mut self, entry: &Entry<Payload>) {
         let Some(write) = entry.write.as_ref().filter(|write| write.digest.is_some()) else { return };
         let request = &write.request;

@@ -72,7 +72,7 @@ struct Driver {
     resting: Vec<oneshot::Sender<()>>,
     callers: HashMap<CallId, mpsc::UnboundedSender<Result<Notice, Error>>>,
     snapshots: HashMap<u64, Snapshot>,
-    /// That of the snapshot whose import has begun last.
+    /// The version of the service that has exported the latest snapshot to be imported.
     snapshot_version: ServiceVersion,
     catch_up: catch_up::CatchUp,
     /// With whether they are throttled.

@@ -31,7 +31,7 @@ pub trait Front: Send + Sync + 'static {
     fn forget(&self, path: &str);
     /// As [`Prepare`](quorate::fencing::Prepare).
     fn prepare_change(&self, repository: RepositoryId, epoch: Epoch, within: Duration) -> BoxFuture<'static, ()>;
-    /// The same for all repositories, because the sidecar stops. The result has a deadline.
+    /// The same for all repositories, because the sidecar stops. The wait has a deadline.
     fn prepare_stop(&self) -> BoxFuture<'static, ()>;
     /// For each heartbeat. The cluster's id is the key of fingerprints.
     fn report(&self, cluster: &ClusterId) -> Programs;
