@@ -138,13 +138,14 @@ impl Ending for Responding {
                 self.read.library.delivered.fetch_add(data.len(), Ordering::Relaxed);
                 Next::Data(data)
             }
-            Next::End(Err(_)) if self.read.call.is_expired() => Next::End(Err(refusal::deadline_exceeded())),
             Next::End(Err(status)) if response.is_stream() => Next::End(Err(Status::unavailable(status.message()))),
             Next::End(last) => Next::End(last.map_err(refusal::broken).and_then(sidecar::conclude_read)),
         }
     }
 
     async fn end(mut self, last: Result<HeaderMap, Status>, response: &mut Response) -> Result<HeaderMap, Status> {
+        let last =
+            last.map_err(|status| if self.read.call.is_expired() { refusal::deadline_exceeded() } else { status });
         self.read.call.record.end(last.as_ref().map_or_else(Status::code, response::code));
         let mut trailers = match last {
             Err(status) if status.code() == Code::Unavailable && response.is_within_message() => {

@@ -158,10 +158,10 @@ impl Ending for Responding {
                 }
             }
             (Ok(_), Protocol::Library(None)) => Err(Status::internal("no node was called")),
-            (Err(_), _) if write.call.is_expired() => Err(write.interrupted(Interruption::Deadline)),
             (Err(status), _) => Err(refusal::outcome_unknown(status)),
         };
         let trailers = concluded.unwrap_or_else(|status| {
+            let status = if write.call.is_expired() { write.interrupted(Interruption::Deadline) } else { status };
             response::trailers(&refusal::stream_cut_off(&status).filter(|_| response.is_stream()).unwrap_or(status))
         });
         write.call.record.end(response::code(&trailers));

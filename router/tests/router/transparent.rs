@@ -8,7 +8,11 @@ use super::{
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
-use quorate::{rules::sidecar::WHOLE_KEY, testing::wait, transport::grpc::grpc_timeout};
+use quorate::{
+    rules::sidecar::{OUTCOME_KEY, WHOLE_KEY},
+    testing::wait,
+    transport::grpc::grpc_timeout,
+};
 use quorate_test_support::clock::at_once;
 use std::{
     future::pending,
@@ -82,6 +86,31 @@ async fn a_deadline_of_any_length_reaches_the_node_and_ends_the_call_with_its_ow
             let ended = client.call(method, &[("x-do", does), ("grpc-timeout", "500m")], b"").await;
             assert_eq!(ended.reason(), reason(Code::DeadlineExceeded, ""), "{method} {does}");
         }
+    }
+    world.end().await;
+}
+
+/// A busy router finds both its own timer and the failure that the node's timer has caused.
+#[actix::test]
+async fn a_failure_that_the_router_sees_after_the_deadline_is_reported_as_the_deadline() {
+    let script = async |request: http::Request<_>| {
+        if request.uri().path().ends_with("Wait") {
+            return pending().await;
+        }
+        // The router fails a read that was cut off, and a write that names no storages.
+        let mut trailers = ok();
+        trailers.remove("quorate-applied");
+        trailers.insert(OUTCOME_KEY, "crashed".parse().unwrap());
+        // More than the client's window, so the router gets to the trailers only when the client reads.
+        response(stream::iter([Frame::data(framed(&vec![0; 5 << 19])), Frame::trailers(trailers)]))
+    };
+    let world = World::scripted(|_| {}, script).await;
+    let client = RawClient::to(&world).await;
+    let timeout = [("grpc-timeout", "1S")];
+    for method in ["Get", "Put"] {
+        let unread = client.open(method, &timeout, b"").await.unwrap();
+        assert_eq!(client.call("Wait", &timeout, b"").await.status.code(), Code::DeadlineExceeded);
+        assert_eq!(Ended::of(unread).await.reason(), reason(Code::DeadlineExceeded, ""), "{method}");
     }
     world.end().await;
 }
