@@ -81,7 +81,7 @@ impl<C: Clone + Send + Sync + 'static> Attempt<C> {
         let storage = &self.node.storage;
         let installed = self.installed().await?;
         let program = name(&installed);
-        self.until_settled().await;
+        self.until_starts_end().await;
         if served_last(&self.node.virtual_storage, &self.at.sidecar_details()) == Some(&installed) {
             return Ok(done(format!("{storage} has {program}, which has served last."), None));
         }
@@ -131,7 +131,7 @@ impl<C: Clone + Send + Sync + 'static> Attempt<C> {
     }
 
     /// Waits for the starts in progress, as after the drain that has preceded the change. It does not wait for programs that fail.
-    async fn until_settled(&self) {
+    async fn until_starts_end(&self) {
         let deadline = Instant::now() + self.within;
         let mut starting_at = Instant::now();
         while Instant::now() < deadline && starting_at.elapsed() < HANDOVER_GAP {

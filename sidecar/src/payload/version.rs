@@ -61,7 +61,8 @@ impl Installation {
         let store = || {
             let mut file = File::create(&file)?;
             serde_json::to_writer(&mut file, &(version, new))?;
-            file.sync_all()
+            file.sync_all()?;
+            File::open(directory)?.sync_all()
         };
         if let Err(error) = store() {
             tracing::warn!(%error, file = %file.display(), "the version of the service cannot be stored");
@@ -99,5 +100,17 @@ mod tests {
         let [first, second, restarted, back] =
             [0, 7, 7, 0].map(|version| Installation::open(directory.path(), ServiceVersion(version)));
         assert!(first.is_first() && second == restarted && ![first, second].contains(&back));
+    }
+
+    #[test]
+    fn a_damaged_file_begins_a_new_installation() {
+        let directory = tempfile::tempdir().unwrap();
+        for (version, damaged) in [(7, &b""[..]), (7, b"[7,"), (0, b"\0\0\0\0")] {
+            let open = || Installation::open(directory.path(), ServiceVersion(version));
+            let before = open();
+            fs::write(directory.path().join("service-version"), damaged).unwrap();
+            let after = open();
+            assert!(after != before && !after.is_first() && open() == after);
+        }
     }
 }

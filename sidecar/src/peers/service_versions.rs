@@ -9,8 +9,8 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// After a start, the first peer that connects does not speak for the others.
-const SETTLED_AFTER: Duration = Duration::from_secs(2);
+/// The time without news after which a rollout has ended. After a start, the first peer that connects does not speak for the others.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
 pub(crate) struct ServiceVersions {
     pub(crate) own: ServiceVersion,
@@ -53,6 +53,6 @@ impl ServiceVersions {
     /// `true` once after each start and each change, when none of these nodes is known to have another version than this one.
     pub(crate) fn take_end_of_rollout<'a>(&self, mut nodes: impl Iterator<Item = &'a Storage>) -> bool {
         !nodes.any(|node| self.differs(node))
-            && self.state().changed_at.take_if(|at| at.elapsed() >= SETTLED_AFTER).is_some()
+            && self.state().changed_at.take_if(|at| at.elapsed() >= QUIET_PERIOD).is_some()
     }
 }
