@@ -1,7 +1,7 @@
 //! Makes a sidecar whose service is the image, and whose calls go to the gate.
 
 use crate::{
-    call::Calls,
+    call::{Calls, Tunnels},
     image::{Images, Scrubber},
     options::Options,
     program::{Launcher, Outputs, Versions},
@@ -10,10 +10,13 @@ use crate::{
 };
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
-use quorate::rules::{
-    epoch::Epoch,
-    ids::{ClusterId, RepositoryId},
-    sidecar::Programs,
+use quorate::{
+    rules::{
+        epoch::Epoch,
+        ids::{ClusterId, RepositoryId},
+        sidecar::Programs,
+    },
+    transport::grpc::tunnel,
 };
 use quorate_sidecar::{
     Body, Error, ServiceLife, Settings, Sidecar,
@@ -27,6 +30,7 @@ use std::{
     time::Duration,
 };
 use tokio::task::JoinSet;
+use tonic::Status;
 
 /// Opens or creates the files of a sidecar that runs a program. Blocks, and must be called inside a tokio runtime.
 pub fn open(mut settings: Settings, options: Options) -> io::Result<Sidecar> {
@@ -38,8 +42,8 @@ pub fn open(mut settings: Settings, options: Options) -> io::Result<Sidecar> {
     let calls = Arc::new(Calls::new(options.settle, options.long.clone(), settings.upload_timeout));
     let outputs = Arc::clone(&launcher.outputs);
     let versions = Arc::new(Versions::open(directory, options.clone()));
-    let handover_max = handover_max(&options);
-    let leads = Arc::new(Leads::new(Runner::new(options, Arc::clone(&images), launcher, Arc::clone(&versions))));
+    let leads =
+        Arc::new(Leads::new(Runner::new(options.clone(), Arc::clone(&images), launcher, Arc::clone(&versions))));
     let mut tasks = JoinSet::new();
     match tools::listen(directory, Arc::clone(&leads)) {
         Ok(serving) => _ = tasks.spawn(serving),
@@ -48,10 +52,11 @@ pub fn open(mut settings: Settings, options: Options) -> io::Result<Sidecar> {
     }
     let files = Arc::new(Files {
         calls,
+        tunnels: Arc::new(Tunnels::new(options.is_tcp, &options.exposed)),
         leads,
         outputs,
         versions,
-        handover_max,
+        options,
         _tasks: tasks,
         scrubber: OnceLock::new(),
         _lock,
@@ -86,10 +91,11 @@ fn lock(directory: &Path) -> io::Result<File> {
 
 struct Files {
     calls: Arc<Calls>,
+    tunnels: Arc<Tunnels>,
     leads: Arc<Leads>,
     outputs: Arc<Outputs>,
     versions: Arc<Versions>,
-    handover_max: Duration,
+    options: Options,
     _tasks: JoinSet<()>,
     scrubber: OnceLock<Scrubber>,
     _lock: File,
@@ -102,6 +108,15 @@ impl Front for Files {
         write: Option<Attempt>,
         request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, Error>> {
+        if request.uri().path() == tunnel::METHOD {
+            // Before a planned change it waits like a write, because the change would reset it.
+            return Box::pin(Arc::clone(&self.tunnels).open(self.leads.wake(primary, true), request));
+        }
+        if self.options.is_tcp {
+            // The program would read the call's bytes as its own protocol, from a client that no listener has admitted.
+            let refusal = Status::unimplemented("the program does not speak gRPC: connect to a `[[router.tcp]]`");
+            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+        }
         let caller = primary.identify(request.headers());
         Box::pin(Arc::clone(&self.calls).serve(self.leads.wake(primary, write.is_some()), write, caller, request))
     }
@@ -132,7 +147,10 @@ impl Front for Files {
         Programs {
             installed,
             served,
-            handover_max: Some(self.handover_max),
+            handover_max: Some(handover_max(&self.options)),
+            is_tcp: self.options.is_tcp,
+            exposed: self.options.exposed.clone(),
+            lacks_probe: self.options.is_tcp && self.options.ready.is_none(),
             runs: self.leads.report(),
             long_methods: self.calls.long().learnt(),
             slow_methods: self.calls.slow().report(self.calls.now()),

@@ -1,4 +1,4 @@
-//! Replicates the files of an unmodified gRPC server, with the engine of [`quorate_sidecar`]. `files/README.md` has the rules.
+//! Replicates the files of an unmodified server, with the engine of [`quorate_sidecar`]. `files/README.md` has the rules.
 //!
 //! ```text
 //! router ─▶ gate ─▶ program ─▶ view (FUSE)
@@ -16,7 +16,7 @@
 //! | `view` | the file system that the program sees: the image, plus unconfirmed operations |
 //! | `program` | the program's processes, their mount, and the flush of their mappings |
 //! | `gate` | all decisions about calls and cuts, as a state machine |
-//! | `call` | a client's call on its way through the gate |
+//! | `call` | a client's call or TCP connection on its way through the gate |
 //! | `run` | starts and ends the program of each repository that this node leads, and drives its gate |
 //!
 //! The package serves the binary `quorate`, and promises no stable interface. On other systems than Linux it has only `gate` and `symlink`.
@@ -54,7 +54,7 @@ mod view;
 #[cfg(target_os = "linux")]
 pub use front::open;
 #[cfg(target_os = "linux")]
-pub use options::{Fsync, Options};
+pub use options::{Fsync, Options, Ready};
 #[cfg(target_os = "linux")]
 pub use program::run_keeper;
 #[cfg(target_os = "linux")]

@@ -68,7 +68,7 @@ pub(crate) fn named_ports(command: &[OsString], after_start: &[OsString]) -> Res
         return Err("the command has no {dir}: only the files in that directory are replicated".to_owned());
     }
     if !others.contains("listen") && !others.contains("port") {
-        return Err("the command has no {listen} or {port}: the program must serve gRPC there".to_owned());
+        return Err("the command has no {listen} or {port}: the program must serve there".to_owned());
     }
     if let Some(name) = later_ports.difference(&ports).next() {
         return Err(format!("--after-start has {{{name}}}, which the program's command does not have"));
@@ -77,6 +77,24 @@ pub(crate) fn named_ports(command: &[OsString], after_start: &[OsString]) -> Res
         return Err(format!("the command has {} different {{port:NAME}}: {PORTS_MAX} are allowed", ports.len()));
     }
     Ok(ports)
+}
+
+/// Checks the placeholders of `--ready`, which runs outside the mount. `ports` are the named ones of the program.
+pub(crate) fn check_probe(probe: &[OsString], ports: &BTreeSet<String>) -> Result<(), String> {
+    let (named, others) = names(probe);
+    let unknown = others.iter().filter(|name| !["listen", "port"].contains(&name.as_str()));
+    if let Some(name) = unknown.chain(named.difference(ports)).next() {
+        return Err(format!(
+            "--ready has {{{name}}}: it must be {{listen}}, {{port}} or a {{port:NAME}} of the program's command. \
+             To pass it as text, write {{{{{name}}}}}"
+        ));
+    }
+    if !probe.is_empty() && named.is_empty() && others.is_empty() {
+        return Err(
+            "--ready has no {listen}, {port} or {port:NAME}: the program's ports change with each start".to_owned()
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
-//! The keys of `[router]`.
+//! The keys of `[router]` and `[[router.tcp]]`.
 
-use crate::options::RouterOptions;
+use crate::{listener::ListenerOptions, options::RouterOptions};
 use quorate::config::sections::{
     FOREVER, Key, Section,
-    Slot::{File, Flag, MaybeNumber, Other, Time},
+    Slot::{File, Flag, MaybeNumber, Number, Other, Text, Time},
     Value, parse_into,
 };
+use quorate::rules::ids::{RelativePath, VirtualStorage};
 use std::net::SocketAddr;
 
 type RouterKey = Key<RouterOptions>;
+type ListenerKey = Key<ListenerOptions>;
 
 const METHODS: &str = "a list of methods such as \"/package.Service/Method\", with * for any text";
 
@@ -144,4 +146,58 @@ const KEYS: &[RouterKey] = &[
         "Number of threads. Lower it to leave cores to other processes.",
     )
     .default_text("one per core"),
+];
+
+/// The tables `[[router.tcp]]`.
+pub const TCP: Section<ListenerOptions> = Section { name: "router.tcp", keys: TCP_KEYS };
+
+const TCP_KEYS: &[ListenerKey] = &[
+    ListenerKey::new(
+        "listen",
+        Other("IP:PORT", |to, value| parse_into::<SocketAddr, _>(&mut to.listen, value), |_| String::new()),
+        "Address whose TCP connections go to a program behind `--files`. Beyond loopback it needs client certificates, or \
+         `program_authenticates`.",
+    )
+    .default_text("required"),
+    ListenerKey::new(
+        "path",
+        Other("a repository's path", |to, value| parse_into::<RelativePath, _>(&mut to.path, value), |_| String::new()),
+        "The program's repository.",
+    )
+    .default_text("`router.default_path`"),
+    ListenerKey::new(
+        "virtual_storage",
+        Other("a name", |to, value| parse_into::<VirtualStorage, _>(&mut to.virtual_storage, value), |_| String::new()),
+        "The repository's virtual storage. Set it if there are several.",
+    ),
+    ListenerKey::new(
+        "port",
+        Text(|of| &mut of.port),
+        "The `NAME` of the program's `{port:NAME}`, for which sidecars need `--expose NAME`. Without it, connections go to `{port}`, \
+         for which they need `--tcp`.",
+    ),
+    ListenerKey::new(
+        "tls",
+        Flag(|of| &mut of.tls),
+        "Whether the router terminates TLS, with `router.tls_certificate`. With `router.tls_client_ca`, clients then need \
+         certificates. Leave it off for a program's own TLS.",
+    ),
+    ListenerKey::new(
+        "program_authenticates",
+        Flag(|of| &mut of.program_authenticates),
+        "Allows remote clients without certificates. The program sees every client as 127.0.0.1, so set it only if the program \
+         demands credentials from local clients, too.",
+    ),
+    ListenerKey::new(
+        "proxy_protocol",
+        Flag(|of| &mut of.proxy_protocol),
+        "Whether each connection begins with the client's address, in the PROXY protocol, version 1. Set it only if the program \
+         expects that.",
+    ),
+    ListenerKey::new(
+        "connections",
+        Number(|of| &mut of.connections, 1, 65_536),
+        "Maximum number of open connections; further ones are reset. All listeners together get at most half of the supervisor's \
+         limit of open files.",
+    ),
 ];

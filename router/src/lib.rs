@@ -23,14 +23,14 @@
 //! | module | contents |
 //! |---|---|
 //! | `local` | a router over connections that it is given |
-//! | `service` | takes a call, and refuses what clients must not reach |
+//! | `service`, `tcp` | takes a call, and refuses what clients must not reach; takes a TCP connection |
 //! | `read`, `write`, `standard` | the retry loop of each kind of call, which picks a protocol for each attempt; health checks |
 //! | `protocols`, `reflection`, `shed` | the state of both protocols; hides quorate's own services; refuses calls at their arrival |
 //! | `sidecar`, `library`, `field` | an attempt at a sidecar; one at a node library; the path in a first message |
 //! | `call` | what both protocols need: connections, buffers, backoff, deadlines, creation, metrics |
-//! | `target`, `port`, `keys`, `waiting` | the repository of a call; the listener; the table `[router]`; the router's status |
+//! | `target`, `port`, `keys`, `waiting` | the repository of a call; the sockets; the table `[router]`; the router's status |
 //! | `options`, `decision` | the settings; whether to retry, wait, acknowledge or fail, as pure functions |
-//! | `metadata`, `guess` | what nodes are told; which methods write, by their names |
+//! | `metadata`, `guess`, `listener` | what nodes are told; which methods write, by their names; the settings and state of a TCP listener |
 //! | `refusal`, `traffic` | errors with their reasons; the calls of the last minutes |
 
 #![forbid(unsafe_code)]
@@ -47,6 +47,7 @@ mod guess;
 #[doc(hidden)] // For the daemon.
 pub mod keys;
 mod library;
+mod listener;
 mod local;
 mod metadata;
 mod options;
@@ -61,11 +62,13 @@ mod shed;
 mod sidecar;
 mod standard;
 mod target;
+mod tcp;
 #[doc(hidden)] // For the page.
 pub mod traffic;
 mod waiting;
 mod write;
 
+pub use listener::{ListenerOptions, ListenerStatus};
 pub use local::LocalRouter;
 pub use options::{FieldPath, RouterOptions};
 pub use port::RouterPort;
@@ -80,6 +83,7 @@ pub use waiting::Waiting;
 
 use background::Background;
 use call::{Phase, context::Shared};
+use futures_util::future::join;
 use hyper_util::server::graceful::GracefulShutdown;
 use protocols::ProtocolState;
 use quorate::Supervisor;
@@ -95,7 +99,8 @@ use tokio::{
     net::TcpListener,
     runtime::Builder,
     sync::{mpsc, watch},
-    time::{sleep, timeout},
+    task::JoinSet,
+    time::timeout,
 };
 
 /// The phases of a stop, each with the time for which calls go on in it.
@@ -104,8 +109,6 @@ const STOP: [(Phase, Duration); 3] = [
     (Phase::EndsReads, Duration::from_secs(15)),
     (Phase::EndsWrites, Duration::from_secs(1)),
 ];
-/// Pause after a connection could not be accepted, as without free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A running router. Stops when it is dropped, without waiting for calls in progress.
 pub struct Router {
@@ -124,22 +127,24 @@ impl Router {
     /// acknowledged safely.
     pub fn start(supervisor: Supervisor, port: RouterPort) -> io::Result<Router> {
         options::supported(&supervisor).map_err(io::Error::other)?;
-        let RouterPort { listener, tls, options } = port;
+        let listeners = port.listeners(&supervisor)?;
+        let options = port.options.clone();
         supervisor.demand_write_quorum(options.copies.into());
-        let address = listener.local_addr()?;
+        let address = port.listener.local_addr()?;
         let threads = options.threads.or_else(|| available_parallelism().ok().map(usize::from)).unwrap_or(1);
         let (phase, phases) = watch::channel(Phase::Runs);
         let (running, ended) = mpsc::channel(1);
-        let shared = Shared::new(supervisor, options, phases, Background::start("quorate-acks", 0)?);
+        let shared = Shared::new(supervisor, options, listeners, phases, Background::start("quorate-acks", 0)?);
         let state = ProtocolState::default();
         for thread in 0..threads {
             // All that belongs to a connection stays on one thread, because waking another one costs more than the work of a call.
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            let (listener, tls, shared) = (listener.try_clone()?, tls.clone(), shared.clone());
+            let port = port.try_clone()?;
+            let shared = shared.clone();
             let state = state.clone();
             let running = running.clone();
             thread::Builder::new().name("quorate-router".to_owned()).spawn(move || {
-                if let Err(error) = runtime.block_on(serve(listener, tls, shared, state, thread == 0)) {
+                if let Err(error) = runtime.block_on(serve(port, shared, state, thread == 0)) {
                     tracing::error!(%error, "a thread of the router has ended");
                 }
                 drop(running);
@@ -197,8 +202,7 @@ impl Drop for Router {
 
 /// Serves the connections that one thread accepts.
 async fn serve(
-    listener: std::net::TcpListener,
-    tls: Option<port::Acceptor>,
+    RouterPort { listener, tls, tcp, .. }: RouterPort,
     shared: Shared,
     state: ProtocolState,
     is_first: bool,
@@ -211,18 +215,21 @@ async fn serve(
         service.protocols.library_writes.spawn_reconciler();
         tokio::spawn(Arc::clone(&service.protocols.sidecar_routes).prefetch());
     }
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _ = phases.changed() => break,
+
+    let mut forwarders = JoinSet::new();
+    for (socket, listener) in tcp.into_iter().zip(&service.protocols.calls.waiting.listeners) {
+        let forwarder = tcp::Forwarder {
+            protocols: Arc::clone(&service.protocols),
+            listener: Arc::clone(listener),
+            tls: tls.clone().filter(|_| listener.options.tls),
         };
-        let socket = match accepted {
-            Ok((socket, _)) => socket,
-            Err(error) => {
-                tracing::warn!(%error, "the router could not accept a connection");
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
+        forwarders.spawn(Arc::new(forwarder).serve(TcpListener::from_std(socket)?));
+    }
+
+    loop {
+        let socket = tokio::select! {
+            socket = port::accept(&listener) => socket,
+            _ = phases.changed() => break,
         };
         // Nagle's algorithm would delay small answers.
         let _ = socket.set_nodelay(true);
@@ -237,7 +244,7 @@ async fn serve(
     drop(listener);
     let dropped = async { drop(phases.wait_for(|phase| *phase == Phase::Ended).await) };
     tokio::select! {
-        () = connections.shutdown() => {}
+        _ = join(connections.shutdown(), forwarders.join_all()) => {}
         () = dropped => {}
     }
     Ok(())

@@ -24,12 +24,12 @@ pub struct LocalRouter {
 
 impl LocalRouter {
     /// Must be called within a tokio runtime. Fails for the same supervisors as [`Router::start`](super::Router::start). The options about
-    /// the port and threads are not used.
+    /// ports and threads are not used.
     pub fn new(supervisor: Supervisor, options: RouterOptions) -> io::Result<Self> {
         options::supported(&supervisor).map_err(io::Error::other)?;
         supervisor.demand_write_quorum(options.copies.into());
         let phases = watch::channel(Phase::Runs).1;
-        let shared = Shared::new(supervisor, options, phases, Background::here());
+        let shared = Shared::new(supervisor, options, Vec::new(), phases, Background::here());
         let service = Arc::new(Service::new(shared, ProtocolState::default()));
         service.protocols.library_writes.spawn_reconciler();
         Ok(Self { service })

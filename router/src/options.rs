@@ -1,10 +1,15 @@
 //! The settings of the router: where it listens, and what it does with which calls.
 
-use super::{guess, metadata::PATH_KEY};
+use super::{guess, listener::ListenerOptions, metadata::PATH_KEY};
 use quorate::{
-    Supervisor,
+    Config, Supervisor,
     config::ElectionStrategy,
-    rules::{health::error_tracker::Traffic, ids::RelativePath, settings::Profile},
+    rules::{
+        health::error_tracker::Traffic,
+        ids::{RelativePath, VirtualStorage},
+        settings::Profile,
+        sidecar::check_port_name,
+    },
     transport::{ByName, MethodClassifier},
 };
 use serde::{Deserialize, Deserializer, de::Error as _};
@@ -62,6 +67,8 @@ pub struct RouterOptions {
     pub replace_failing_primary: bool,
     /// Number of threads. Default: one per core.
     pub threads: Option<usize>,
+    /// Listeners for programs that do not speak gRPC.
+    pub tcp: Vec<ListenerOptions>,
 }
 
 /// How the router treats a method.
@@ -93,6 +100,7 @@ impl Default for RouterOptions {
             stale_reads: true,
             replace_failing_primary: true,
             threads: None,
+            tcp: Vec::new(),
         }
     }
 }
@@ -136,7 +144,56 @@ impl RouterOptions {
                 problems.push((name, "0 is not allowed: it must be at least 1".to_owned()));
             }
         }
+        problems.extend(self.tcp.iter().flat_map(|listener| self.problems_of(listener)));
         problems
+    }
+
+    fn problems_of(&self, listener: &ListenerOptions) -> Vec<(&'static str, String)> {
+        let Some(listen) = listener.listen else { return vec![("tcp.listen", "is missing".to_owned())] };
+        let mut problems = Vec::new();
+        let has_client_certificates = listener.tls && self.tls_client_ca.is_some();
+        if !listen.ip().is_loopback() && !has_client_certificates && !listener.program_authenticates {
+            let what = format!(
+                "{listen} is not allowed, because the program sees every client as 127.0.0.1 and may trust it: set tls = true with \
+                 router.tls_client_ca, or program_authenticates = true, or use 127.0.0.1"
+            );
+            problems.push(("tcp.listen", what));
+        }
+        if listener.tls && self.tls_certificate.is_none() {
+            problems.push(("tcp.tls", format!("of {listen} needs router.tls_certificate and router.tls_key")));
+        }
+        if let Some(name) = &listener.port
+            && let Err(allowed) = check_port_name(name)
+        {
+            problems.push(("tcp.port", format!("{name:?} is not allowed: {allowed}")));
+        }
+        if listener.connections == 0 {
+            problems.push(("tcp.connections", "0 is not allowed: it must be at least 1".to_owned()));
+        }
+        problems
+    }
+
+    /// The repository to which a listener leads. The error begins with the listener's address.
+    #[doc(hidden)] // For the daemon's check of its file.
+    pub fn repository_of(
+        &self,
+        listener: &ListenerOptions,
+        config: &Config,
+    ) -> Result<(VirtualStorage, RelativePath), String> {
+        let listen = listener.listen.map(|address| address.to_string()).unwrap_or_default();
+        let path = listener.path.as_ref().or(self.default_path.as_ref());
+        let path = path.ok_or_else(|| format!("{listen} needs `path`, or router.default_path"))?;
+
+        let known: Vec<_> = config.virtual_storages.iter().map(|of| &of.name).collect();
+        let names = || known.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
+        match (&listener.virtual_storage, known.as_slice()) {
+            (None, &[only]) => Ok((only.clone(), path.clone())),
+            (None, _) => Err(format!("{listen} needs `virtual_storage`: it must be one of {}", names())),
+            (Some(name), _) if known.contains(&name) => Ok((name.clone(), path.clone())),
+            (Some(name), _) => {
+                Err(format!("{listen} has the `virtual_storage` {:?}: it must be one of {}", name.as_str(), names()))
+            }
+        }
     }
 
     /// `None`: a health check or reflection, which no pattern can claim.
@@ -239,6 +296,23 @@ mod tests {
             ("/grpc.health.v1.Health/Check", None),
         ] {
             assert_eq!(options.classify(path).map(|method| method.kind), kind, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_tcp_listener_beyond_loopback_needs_client_certificates_or_a_program_that_authenticates() {
+        let certificate = "tls_certificate = 'a'\ntls_key = 'b'";
+        let mutual = format!("{certificate}\ntls_client_ca = 'c'");
+        for (router, listener, is_allowed) in [
+            ("plaintext = true", "", false),
+            (certificate, "tls = true", false),
+            (&mutual, "", false),
+            (&mutual, "tls = true", true),
+            ("", "program_authenticates = true", true),
+            ("", "program_authenticates = true\ntls = true", false),
+        ] {
+            let text = format!("{router}\n[[tcp]]\nlisten = '0.0.0.0:1'\n{listener}");
+            assert_eq!(toml::from_str::<RouterOptions>(&text).unwrap().problems().is_empty(), is_allowed, "{text}");
         }
     }
 

@@ -1,27 +1,42 @@
-//! The port of the router, with its certificate.
+//! The ports of the router, with its certificate.
 
 use crate::{
     certificate::{Certificate, read_client_authorities},
+    listener::Listener,
     options::RouterOptions,
 };
 use futures_util::future::BoxFuture;
-use quorate::config::Watched;
+use quorate::{Supervisor, config::Watched};
+use rustix::process::{Resource, getrlimit};
 use rustls::ServerConfig;
-use std::{io, net::TcpListener, path::Path, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{SocketAddr, TcpListener},
+    path::Path,
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    time::timeout,
+    time::{sleep, timeout},
 };
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// Pause after a connection could not be accepted, as without free file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The connections that the kernel queues. After a failover all clients of a TCP listener return at once.
+const BACKLOG: i32 = 4_096;
 
 /// An open port for a [`Router`](super::Router).
 pub struct RouterPort {
     pub(super) listener: TcpListener,
     pub(super) tls: Option<Acceptor>,
+    /// One for each of `options.tcp`.
+    pub(super) tcp: Vec<TcpListener>,
     pub(super) options: RouterOptions,
 }
 
@@ -37,18 +52,74 @@ impl RouterOptions {
         let tls = tls
             .map(|(certificate, key)| watched_acceptor("router", certificate, key, self.tls_client_ca.as_deref()))
             .transpose()?;
-        let unusable = |error: io::Error| format!("router.listen {}: {error}", self.listen);
-        let listener = TcpListener::bind(self.listen).map_err(unusable)?;
-        listener.set_nonblocking(true).map_err(unusable)?;
-        Ok(RouterPort { listener, tls, options: self })
+        let listener = bind("router.listen", self.listen)?;
+        let addresses = self.tcp.iter().filter_map(|listener| listener.listen);
+        let tcp = addresses.map(|address| bind("router.tcp.listen", address)).collect::<Result<_, _>>()?;
+        Ok(RouterPort { listener, tls, tcp, options: self })
     }
+}
+
+fn bind(key: &str, address: SocketAddr) -> Result<TcpListener, String> {
+    let bound = TcpListener::bind(address).and_then(|listener| {
+        listener.set_nonblocking(true)?;
+        rustix::net::listen(&listener, BACKLOG)?;
+        Ok(listener)
+    });
+    bound.map_err(|error| format!("{key} {address}: {error}"))
 }
 
 impl RouterPort {
     /// Where clients connect: also tells the port that the system chose for port 0.
     #[must_use]
-    pub fn address(&self) -> Option<std::net::SocketAddr> {
+    pub fn address(&self) -> Option<SocketAddr> {
         self.listener.local_addr().ok()
+    }
+
+    /// The same sockets for another thread.
+    pub(super) fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self {
+            listener: self.listener.try_clone()?,
+            tls: self.tls.clone(),
+            tcp: self.tcp.iter().map(TcpListener::try_clone).collect::<io::Result<_>>()?,
+            options: self.options.clone(),
+        })
+    }
+
+    /// One for each of `tcp`. Together they get half of the file descriptors at most, so that probes and votes always have some.
+    pub(super) fn listeners(&self, supervisor: &Supervisor) -> io::Result<Vec<Arc<Listener>>> {
+        let available = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 2;
+        let wanted: u64 = self.options.tcp.iter().map(|options| u64::from(options.connections)).sum();
+        let mut listeners = Vec::new();
+        for (mut options, socket) in self.options.tcp.iter().cloned().zip(&self.tcp) {
+            let address = socket.local_addr()?;
+            if wanted > available {
+                options.connections = (u64::from(options.connections) * available / wanted).max(1) as u32;
+                tracing::warn!(%address, options.connections, "the limit of open files lowers that of a TCP listener");
+            }
+            let (virtual_storage, path) = self
+                .options
+                .repository_of(&options, &supervisor.config())
+                .map_err(|why| io::Error::other(format!("router.tcp {why}")))?;
+            listeners.push(Arc::new(Listener::new(
+                options,
+                address,
+                virtual_storage,
+                path,
+                supervisor.meter().clone(),
+            )));
+        }
+        Ok(listeners)
+    }
+}
+
+/// The next connection. Cancel safe.
+pub(super) async fn accept(port: &tokio::net::TcpListener) -> TcpStream {
+    loop {
+        match port.accept().await {
+            Ok((socket, _)) => return socket,
+            Err(error) => tracing::warn!(%error, "the router could not accept a connection"),
+        }
+        sleep(ACCEPT_PAUSE).await;
     }
 }
 
@@ -104,6 +175,12 @@ pub fn secured(socket: TcpStream, tls: Option<TlsAcceptor>) -> BoxFuture<'static
 
 async fn handshake(socket: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Pin<Box<dyn Io>>> {
     let Some(tls) = tls else { return Ok(Box::pin(socket)) };
-    let secured = timeout(HANDSHAKE_MAX, tls.accept(socket)).await;
-    Ok(Box::pin(secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??))
+    Ok(Box::pin(timeout(HANDSHAKE_MAX, tls.accept(socket)).await??))
+}
+
+/// The handshake of a TCP listener. It names no protocol, because only the program knows which ones it speaks.
+pub(super) async fn accept_tls(socket: &mut TcpStream, tls: TlsAcceptor) -> io::Result<TlsStream<&mut TcpStream>> {
+    let mut config = ServerConfig::clone(tls.config());
+    config.alpn_protocols.clear();
+    timeout(HANDSHAKE_MAX, TlsAcceptor::from(Arc::new(config)).accept(socket)).await?
 }

@@ -260,6 +260,7 @@ mod tests {
             ("/my-service/Put", true),
             ("/api/my.Store/Put", true),
             ("/quorate.node.v1.Node/Remove", false),
+            (quorate::transport::grpc::tunnel::METHOD, false),
             ("/quorate.node.v2.Node/Remove", false),
             ("/quorate.fence.v1.Fence/Report", false),
             ("/quorate.snapshot.v1.Snapshots/Import", false),

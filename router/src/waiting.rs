@@ -2,6 +2,7 @@
 
 use super::{
     guess::Guesses,
+    listener::{Listener, ListenerStatus},
     refusal::{self, TOO_MANY_WAIT},
 };
 use quorate::{
@@ -45,6 +46,9 @@ pub struct RouterStatus {
     /// Whether these lists lack methods. Together they hold 100, of at most 200 bytes each.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub guesses_truncated: bool,
+    /// Its TCP listeners.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listeners: Vec<ListenerStatus>,
 }
 
 /// The calls that wait in one router, and what else its status shows.
@@ -53,6 +57,7 @@ pub struct Waiting {
     meter: Meter,
     created: Instant,
     pub(super) guesses: Guesses,
+    pub(super) listeners: Vec<Arc<Listener>>,
     /// The result of the router's own health check.
     pub(super) is_serving: AtomicBool,
 }
@@ -72,12 +77,13 @@ struct Here {
 }
 
 impl Waiting {
-    pub(super) fn new(meter: Meter) -> Self {
+    pub(super) fn new(meter: Meter, listeners: Vec<Arc<Listener>>) -> Self {
         Self {
             calls: Mutex::default(),
             meter,
             created: Instant::now(),
             guesses: Guesses::default(),
+            listeners,
             is_serving: AtomicBool::new(false),
         }
     }
@@ -102,6 +108,7 @@ impl Waiting {
             guessed_reads: self.guesses.list(Traffic::Read),
             guessed_writes: self.guesses.list(Traffic::Write),
             guesses_truncated: self.guesses.is_truncated(),
+            listeners: self.listeners.iter().map(|listener| listener.status()).collect(),
         }
     }
 

@@ -50,4 +50,4 @@ pub use service::{
     snapshots::{CommandLines, Commands, Data, Methods, Snapshots, proto},
 };
 #[doc(hidden)]
-pub use service::{environment::withhold_credentials, snapshots::built_in};
+pub use service::{environment::withhold_credentials, process_group::ProcessGroup, snapshots::built_in};

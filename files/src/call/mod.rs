@@ -5,11 +5,15 @@
 //! | `request`, `response` | its two bodies |
 //! | `recorded` | a response in the request table |
 //! | `relay` | the task that calls the program, and outlives the client |
+//! | `tunnels` | a call that carries a TCP connection |
 
 mod recorded;
 mod relay;
 mod request;
 mod response;
+mod tunnels;
+
+pub(crate) use tunnels::Tunnels;
 
 use crate::{
     gate::{Verdict, long::LongMethods, slow::SlowMethods},

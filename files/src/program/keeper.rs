@@ -5,10 +5,11 @@
 //! | `namespaces` or `fusermount` | creates the PID namespace or the mount, and waits for the next stage |
 //! | `keep` | starts and reaps processes, and flushes. When the socket closes, it ends with all its descendants |
 //! | `exec` | gives up privileges, and becomes the program or `--after-start` |
-//! | `tool` | the same for an operator's tool, whose standard input is the operator's |
+//! | `tool` | the same for an operator's tool, whose standard input is the operator's, and for `--ready` |
 
 use super::{
     Context as _,
+    exit::ExitWatch,
     flush::Flusher,
     fusermount::{self, Mount},
     messages::{self, Event, Request},
@@ -144,9 +145,12 @@ fn lock(children: &Mutex<Children>) -> MutexGuard<'_, Children> {
 fn keep(socket: &UnixStream, mount_point: &Path) -> io::Result<()> {
     let mut flusher = Flusher::new(mount_point)?;
     let children = Arc::<Mutex<Children>>::default();
+    let mut program = ExitWatch::default();
     messages::send(socket, &Event::Ready(std::process::id()))?;
     loop {
         match messages::receive(socket)? {
+            // The reaper reports the end of the run instead.
+            Request::Flush { .. } if program.has_exited() => {}
             Request::Flush { number, files, has_writers } => {
                 flusher.flush(&files, has_writers).context("the program's files cannot be flushed")?;
                 messages::send(socket, &Event::Flushed(number))?;
@@ -157,6 +161,7 @@ fn keep(socket: &UnixStream, mount_point: &Path) -> io::Result<()> {
             }
             Request::Start { command: words, uid, gid } => {
                 start(socket, &children, command("exec").args([uid, gid].map(|id| id.to_string())).args(words))?;
+                program = lock(&children).started.first().copied().map(ExitWatch::of).unwrap_or_default();
             }
             Request::StartTool { command: words, uid, gid } => {
                 let [input, output, errors] = messages::receive_stdio(socket)?;
@@ -166,6 +171,7 @@ fn keep(socket: &UnixStream, mount_point: &Path) -> io::Result<()> {
                 start(socket, &children, tool.stdin(input).stdout(output).stderr(errors))?;
             }
             Request::Terminate => {
+                program = ExitWatch::default();
                 let mut children = lock(&children);
                 children.expected = Expected::Stop;
                 // The whole group, because a wrapper script may not pass it on.

@@ -5,7 +5,7 @@ use super::{
     messages::{self, Event, Request},
     namespaces,
     output::Outputs,
-    ports::Port,
+    ports::{Addresses, Port},
     version::find_executable,
 };
 use crate::{
@@ -14,7 +14,6 @@ use crate::{
     view::View,
 };
 use fuser::{Session, SessionACL};
-use rustix::process::{getegid, geteuid};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
@@ -71,7 +70,9 @@ impl Launcher {
     /// mount. Blocks, and must be called inside a tokio runtime.
     pub(crate) fn open(directory: &Path, options: &Options) -> io::Result<Self> {
         let named_ports = named_ports(&options.command, &options.after_start).map_err(io::Error::other)?;
-        for program in options.command.first().into_iter().chain(options.after_start.first()) {
+        for program in
+            [&options.command, &options.after_start, options.ready_command()].into_iter().flat_map(<[_]>::first)
+        {
             check_executable(program).context(format!("{program:?} cannot be started"))?;
         }
         fs::metadata("/dev/fuse")
@@ -116,24 +117,23 @@ impl Launcher {
 
     fn start_blocking(&self, path: &str, view: View, tool: Option<Tool>) -> io::Result<Program> {
         let port = Port::reserve()?;
-        let address = port.address;
-        let mut ports = BTreeMap::from([("port", port)]);
-        for name in &self.named_ports {
-            ports.insert(name, Port::reserve()?);
+        let mut addresses = Addresses { main: port.address, named: BTreeMap::new() };
+        let mut ports = vec![port];
+        for name in self.named_ports.iter().filter_map(|placeholder| placeholder.strip_prefix("port:")) {
+            let port = Port::reserve()?;
+            addresses.named.insert(name.to_owned(), port.address);
+            ports.push(port);
         }
 
         let (keeper, connection) = self.mount(path).context("the program's files cannot be mounted")?;
-        let (uid, gid) = self.options.user.unwrap_or((geteuid().as_raw(), getegid().as_raw()));
+        let (uid, gid) = self.options.ids();
         view.exempt(keeper.pid);
         // The kernel decides who has access.
         let session =
             Session::from_fd(view.filesystem(uid, gid), connection, SessionACL::All, fuser::Config::default())?;
 
-        let value = |name: &str| match ports.get(name) {
-            Some(port) => port.address.port().to_string().into(),
-            None if name == "listen" => address.to_string().into(),
-            None => keeper.mount_point.clone().into(),
-        };
+        let value =
+            |name: &str| addresses.value(name).map_or_else(|| keeper.mount_point.clone().into(), OsString::from);
         let start = |command| Request::Start { command: expand(command, value), uid, gid };
         if let Some(Tool { command, stdio }) = tool {
             let only_dir = |name: &str| if name == "dir" { value(name) } else { format!("{{{name}}}").into() };
@@ -143,7 +143,7 @@ impl Launcher {
             messages::send(&keeper.socket, &start(&self.options.command))?;
         }
         let after_start = (!self.options.after_start.is_empty()).then(|| start(&self.options.after_start));
-        Program::new(keeper, session, view, address, ports.into_values().collect(), after_start)
+        Program::new(keeper, session, view, addresses, ports.into(), after_start)
     }
 
     /// Also returns the FUSE connection. No other process has it, so the kernel aborts the mount when this one dies.

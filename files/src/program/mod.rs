@@ -3,6 +3,7 @@
 //! Each run has a keeper: a process that mounts, starts the program, and flushes. The sidecar only serves the FUSE connection. If it accessed
 //! the mount itself, a thread could wait for its own process, which not even SIGKILL would end.
 
+mod exit;
 pub(crate) mod flush;
 mod fusermount;
 mod keeper;
@@ -11,11 +12,14 @@ pub(crate) mod messages;
 mod namespaces;
 mod output;
 mod ports;
+mod probe_command;
 mod version;
 
 pub use keeper::run_keeper;
 pub(crate) use launcher::{Launcher, Tool};
 pub(crate) use output::Outputs;
+pub(crate) use ports::Addresses;
+pub(crate) use probe_command::ProbeCommand;
 pub(crate) use version::Versions;
 
 use crate::view::View;
@@ -26,7 +30,6 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
     fmt::Display,
     io,
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -55,7 +58,7 @@ const REQUESTS_MAX: usize = 8;
 /// One start of the program. Dropping it closes the view, kills its processes and ends the mount, without waiting. Its methods can run
 /// concurrently.
 pub(crate) struct Program {
-    address: SocketAddr,
+    addresses: Addresses,
     /// Reserved until the gate can no longer connect and the processes have ended.
     _ports: Arc<[Port]>,
     view: View,
@@ -83,7 +86,7 @@ impl Program {
         Keeper { mut process, socket, directory, .. }: Keeper,
         session: fuser::Session<impl fuser::Filesystem>,
         view: View,
-        address: SocketAddr,
+        addresses: Addresses,
         ports: Arc<[Port]>,
         after_start: Option<Request>,
     ) -> io::Result<Self> {
@@ -92,7 +95,7 @@ impl Program {
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let state = watch::Sender::new(State::default());
         let program = Self {
-            address,
+            addresses,
             _ports: Arc::clone(&ports),
             view: view.clone(),
             after_start,
@@ -121,9 +124,9 @@ impl Program {
         Ok(program)
     }
 
-    /// No other run has it while this value lives.
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.address
+    /// No other run has them while this value lives.
+    pub(crate) fn addresses(&self) -> &Addresses {
+        &self.addresses
     }
 
     /// Runs `--after-start`, if there is one. Its failure ends the program.

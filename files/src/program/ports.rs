@@ -1,6 +1,7 @@
 //! Loopback ports for programs.
 
 use std::{
+    collections::BTreeMap,
     io,
     net::{Ipv4Addr, SocketAddr},
     ops::RangeInclusive,
@@ -10,6 +11,26 @@ use tokio::net::TcpSocket;
 
 /// Below the node ports of Kubernetes, and below the ephemeral range, where an outgoing connection could take the port first.
 const PORTS: RangeInclusive<u16> = 19_000..=19_999;
+
+/// Where one run of a program listens.
+#[derive(Clone)]
+pub(crate) struct Addresses {
+    /// That of `{port}`.
+    pub(crate) main: SocketAddr,
+    /// By the `NAME` of each `{port:NAME}`.
+    pub(crate) named: BTreeMap<String, SocketAddr>,
+}
+
+impl Addresses {
+    /// The text for a placeholder. `None`: it names no port.
+    pub(super) fn value(&self, placeholder: &str) -> Option<String> {
+        Some(match placeholder {
+            "listen" => self.main.to_string(),
+            "port" => self.main.port().to_string(),
+            _ => self.named.get(placeholder.strip_prefix("port:")?)?.port().to_string(),
+        })
+    }
+}
 
 /// A free port that no sidecar in this network namespace gives to another program while the value lives.
 pub(super) struct Port {

@@ -33,6 +33,7 @@ use cuts::Cuts;
 use driver::Driver;
 use futures_util::stream::FuturesUnordered;
 use plans::Plans;
+use probe::Probe;
 use quorate::rules::epoch::Epoch;
 use quorate_sidecar::{
     Error, connect,
@@ -142,8 +143,8 @@ impl Runner {
             started = self.start(primary, tool) => started?,
         };
 
-        let address = format!("tcp://{}", program.address()).parse().map_err(io::Error::other)?;
-        let (run, events) = Run::new(connect(address).map_err(io::Error::other)?, image);
+        let address = format!("tcp://{}", program.addresses().main).parse().map_err(io::Error::other)?;
+        let (run, events) = Run::new(connect(address).map_err(io::Error::other)?, program.addresses().clone(), image);
         let mut driver = Driver {
             cuts,
             image: &run.image,
@@ -214,10 +215,10 @@ impl Runner {
         let versions = Arc::clone(&self.versions);
         let version = tokio::task::spawn_blocking(move || (versions.installed(), versions));
         let start_timeout = self.options.start_timeout;
-        let mut obstacle = "";
+        let mut obstacle = String::new();
         let started = async {
-            probe::until_ready(program.address(), &run.service, &mut obstacle).await;
-            obstacle = "--after-start has not ended";
+            Probe::of(run, &self.options).until_ready(run.addresses.main, &mut obstacle).await;
+            obstacle = "--after-start has not ended".to_owned();
             program.after_start().await
         };
         let Ok(started) = timeout(start_timeout, started).await else {
@@ -239,7 +240,7 @@ impl Runner {
     async fn until_hanging(&self, run: &Run, view: &View) -> End {
         let hang_timeout = self.options.hang_timeout;
         let is_excused = || view.take_has_waited() || run.last_response.is_within(hang_timeout / 2);
-        probe::until_silent(&run.service, hang_timeout, is_excused).await;
+        Probe::of(run, &self.options).until_silent(hang_timeout, is_excused).await;
         End::Crashed(format!("the program has not responded for {hang_timeout:?}; see --hang-timeout"))
     }
 }

@@ -1,14 +1,15 @@
 //! Calls on their way through a run. Each test plays the gate and the program.
 
-use super::{End, Run, probe, ticket::Event};
+use super::{End, Run, probe::Probe, ticket::Event};
 use crate::{
-    call::Calls,
+    call::{Calls, Tunnels},
     cut::{Cut, Row},
     gate::{Input, Verdict},
     image::Images,
+    program::Addresses,
 };
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{FutureExt as _, stream};
 use http::{HeaderMap, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -19,6 +20,8 @@ use quorate::{
 use quorate_sidecar::{Body, Error, NotSent, front::Attempt, protocol::RequestId};
 use std::{sync::Arc, time::Duration};
 use tokio::{
+    io::AsyncWriteExt as _,
+    net::TcpListener,
     sync::{mpsc, oneshot},
     task::JoinHandle,
     time::{Instant, advance, timeout},
@@ -61,6 +64,8 @@ struct Stage {
     images: Arc<Images>,
     gate: mpsc::UnboundedReceiver<Event>,
     program: mpsc::UnboundedReceiver<(Request<Body>, Responder)>,
+    /// Where the program takes TCP connections.
+    port: TcpListener,
     _directory: tempfile::TempDir,
 }
 
@@ -76,8 +81,10 @@ impl Stage {
             _ = requests.send((request, responder));
             async move { response.await? }
         }));
-        let (run, gate) = Run::new(service, images.reader("main", 1).unwrap());
-        Self { calls: Arc::new(Calls::new(SETTLE, Vec::new(), SETTLE)), run, images, gate, program, _directory }
+        let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = Addresses { main: port.local_addr().unwrap(), named: [].into() };
+        let (run, gate) = Run::new(service, addresses, images.reader("main", 1).unwrap());
+        Self { calls: Arc::new(Calls::new(SETTLE, Vec::new(), SETTLE)), run, images, gate, program, port, _directory }
     }
 
     /// Returns whether the write has arrived as a long one.
@@ -246,7 +253,7 @@ async fn a_program_is_ready_by_its_response_and_not_by_its_open_port() {
     let mut stage = Stage::new().await;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, service) = (listener.local_addr().unwrap(), stage.run.service.clone());
-    let ready = tokio::spawn(async move { probe::until_ready(address, &service, &mut "").await });
+    let ready = tokio::spawn(async move { Probe::Grpc(service).until_ready(address, &mut String::new()).await });
     let not_serving = ok(&[0, 0, 0, 0, 2, 8, 2]);
     for response in [Status::unavailable("").into_http(), not_serving, Status::unimplemented("").into_http()] {
         advance(SETTLE).await;
@@ -260,6 +267,36 @@ async fn a_program_is_ready_by_its_response_and_not_by_its_open_port() {
 async fn a_program_that_waits_for_cuts_does_not_hang() {
     let stage = Stage::new().await;
     let began = Instant::now();
-    probe::until_silent(&stage.run.service, SETTLE * 10, || began.elapsed() < SETTLE * 30).await;
+    Probe::Grpc(stage.run.service.clone()).until_silent(SETTLE * 10, || began.elapsed() < SETTLE * 30).await;
     assert_eq!(began.elapsed().as_secs(), 33);
+}
+
+#[tokio::test]
+async fn the_opening_the_bytes_and_the_close_of_a_tunnel_each_wait_for_the_gate_as_a_read() {
+    /// Fails if the output leaves first, or if the gate is asked to admit or record a write.
+    async fn gated<T>(stage: &mut Stage, output: impl Future<Output = T>) -> T {
+        let mut output = std::pin::pin!(output);
+        let event = tokio::select! {
+            _ = &mut output => panic!("it has passed the gate"),
+            event = stage.gate.recv() => event,
+        };
+        let Some(Event::Asked { input: Input::Output(_), reply, .. }) = event else { panic!("it is no read") };
+        assert!(output.as_mut().now_or_never().is_none());
+        reply.send(Verdict::Release).unwrap();
+        output.await
+    }
+
+    let mut stage = Stage::new().await;
+    let (_client, request) = open_body(b"");
+    let run = std::future::ready(Ok(Arc::clone(&stage.run)));
+    let opening = Arc::new(Tunnels::new(true, &[].into())).open(run, Request::new(request));
+    let mut body = gated(&mut stage, opening).await.unwrap().into_body();
+    let mut next = async || body.frame().await.unwrap().unwrap().into_data().unwrap();
+    assert_eq!(next().await, [0; 5][..]);
+
+    let mut program = stage.port.accept().await.unwrap().0;
+    program.write_all(b"hi").await.unwrap();
+    assert_eq!(gated(&mut stage, next()).await, b"\0\0\0\0\x03\x01hi"[..]);
+    drop(program);
+    assert_eq!(gated(&mut stage, next()).await, b"\0\0\0\0\x01\x02"[..]);
 }

@@ -5,6 +5,7 @@ use crate::{
     cut::Row,
     gate::{Input, Verdict},
     image::Reader,
+    program::Addresses,
 };
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -56,6 +57,7 @@ impl Phase {
 /// One start of a repository's program.
 pub(crate) struct Run {
     pub(super) service: Service,
+    pub(crate) addresses: Addresses,
     pub(super) image: Reader,
     /// Bounded by the number of tickets, each of which has two events here at most.
     pub(super) events: mpsc::UnboundedSender<Event>,
@@ -69,11 +71,16 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(service: Service, image: Reader) -> (Arc<Self>, mpsc::UnboundedReceiver<Event>) {
+    pub(super) fn new(
+        service: Service,
+        addresses: Addresses,
+        image: Reader,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<Event>) {
         let (events, receiver) = mpsc::unbounded_channel();
         (
             Arc::new(Self {
                 service,
+                addresses,
                 image,
                 events,
                 calls: AtomicU64::new(0),
@@ -98,7 +105,7 @@ impl Run {
         _ = self.phase.subscribe().wait_for(|phase| is_reached(*phase)).await;
     }
 
-    pub(super) fn takes(&self, is_write: bool) -> bool {
+    pub(crate) fn takes(&self, is_write: bool) -> bool {
         self.end.get().is_none() && self.phase.borrow().takes(is_write)
     }
 

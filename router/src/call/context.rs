@@ -13,6 +13,7 @@ use super::{
 use crate::{
     background::Background,
     decision::{self, Decision, Facts, Failure, Wait},
+    listener::Listener,
     metadata::{self, LargeMetadata, PATH_KEY, Route, encoded},
     options::RouterOptions,
     refusal,
@@ -56,13 +57,14 @@ impl Shared {
     pub(crate) fn new(
         supervisor: Supervisor,
         options: RouterOptions,
+        listeners: Vec<Arc<Listener>>,
         phases: watch::Receiver<Phase>,
         background: Background,
     ) -> Self {
         Self {
             creations: Arc::new(Creations::new(supervisor.clone(), background.clone())),
             failing: Arc::new(FailingPrimaries::new(supervisor.clone(), background.clone(), &options)),
-            waiting: Arc::new(Waiting::new(supervisor.meter().clone())),
+            waiting: Arc::new(Waiting::new(supervisor.meter().clone(), listeners)),
             supervisor,
             traffic: Arc::default(),
             options: Arc::new(options),

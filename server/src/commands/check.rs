@@ -81,6 +81,8 @@ async fn check(client: &Client, printer: &Printer, arguments: &Check) -> Result<
     let nodes: Answer<Vec<FullNode>> = decode(&client.get("nodes").await?)?;
     let sidecars = nodes.data.iter().filter(|node| node.version.is_some() && node.programs.is_none());
     checks.extend(digests(&Vec::from_iter(sidecars.map(|node| (node.node.storage.as_str(), node.has_digest)))));
+    checks.extend(probes(&nodes.data));
+    checks.extend(state.data.router.iter().flat_map(refusing_listeners));
     checks.extend(credentials(&state.data));
     let beside = Some(&state.data.nodes_beside_database).filter(|nodes| !nodes.is_empty());
     checks.extend(beside.map(|nodes| warning("database host", &beside_database(&named(nodes)))));
@@ -203,6 +205,21 @@ fn credentials(overview: &FullOverview) -> impl Iterator<Item = Finding> {
 
 fn warning(what: &'static str, text: &str) -> Finding {
     Finding { what, ok: true, unknown: true, detail: format!("warning: {text}") }
+}
+
+/// Only advice, because `--ready` is optional.
+fn probes(nodes: &[FullNode]) -> Option<Finding> {
+    let lacking = nodes.iter().filter(|node| node.programs.as_ref().is_some_and(|programs| programs.lacks_probe));
+    let lacking: Vec<_> = lacking.map(|node| node.node.storage.clone()).collect();
+    let text = format!("a hung program on {} goes unnoticed. Give the sidecars `--ready`", named(&lacking));
+    (!lacking.is_empty()).then(|| warning("probes", &text))
+}
+
+fn refusing_listeners(router: &RouterStatus) -> impl Iterator<Item = Finding> {
+    router.listeners.iter().filter_map(|listener| {
+        let detail = format!("{} has refused its last connection: {}", listener.listen, listener.refusal.as_ref()?);
+        Some(Finding { what: "listener", ok: false, unknown: false, detail })
+    })
 }
 
 /// Only advice, because digests are optional. Takes whether the service of each sidecar has them.

@@ -1,9 +1,9 @@
 //! `quorate dev`
 
-use super::{sidecar::SnapshotCommands, sidecar_files::FilesFlags};
+use super::{listeners::ListenerFlags, sidecar::SnapshotCommands, sidecar_files::FilesFlags};
 use crate::{
     cli::{Cli, Exit, Trouble, block_on},
-    dev::{self, Action, Nodes, Plan},
+    dev::{self, Action, Drill, Nodes, Plan},
 };
 use std::path::PathBuf;
 
@@ -13,9 +13,9 @@ use std::path::PathBuf;
 #[command(after_help = "Example: quorate dev, and in another terminal: quorate dev kill g1")]
 pub(super) struct Dev {
     #[command(subcommand)]
-    action: Option<Action>,
+    action: Option<Subcommand>,
     /// Fail over twice, check that no write was lost, and exit
-    #[arg(long, conflicts_with = "FilesFlags")]
+    #[arg(long, conflicts_with_all = ["FilesFlags", "ListenerFlags"])]
     story: bool,
     /// Print the story's result as JSON
     #[arg(long, requires = "story")]
@@ -36,10 +36,10 @@ pub(super) struct Dev {
     #[arg(long, default_value_t = 8470)]
     port: u16,
     /// Run the built-in service on the node library, instead of behind sidecars
-    #[arg(long, conflicts_with_all = ["command", "FilesFlags"])]
+    #[arg(long, conflicts_with_all = ["command", "FilesFlags", "ListenerFlags"])]
     library: bool,
     /// COMMAND is a plain service, which takes --listen and --data, and runs behind sidecars
-    #[arg(long, requires = "command", conflicts_with = "FilesFlags")]
+    #[arg(long, requires = "command", conflicts_with_all = ["FilesFlags", "ListenerFlags"])]
     sidecar: bool,
     /// With --sidecar: as for `quorate sidecar`
     #[arg(long, value_name = "FILE", requires = "sidecar")]
@@ -56,7 +56,17 @@ pub(super) struct Dev {
     #[command(flatten)]
     files: FilesFlags,
     #[command(flatten)]
+    listeners: ListenerFlags,
+    #[command(flatten)]
     snapshots: SnapshotCommands,
+}
+
+/// What is done to a running cluster.
+#[derive(Debug, clap::Subcommand)]
+enum Subcommand {
+    #[command(flatten)]
+    Action(Action),
+    Drill(Drill),
 }
 
 impl Dev {
@@ -70,8 +80,12 @@ impl Dev {
         let is_plain = self.sidecar || (command.is_empty() && !self.library);
         let nodes = if self.files.files {
             // A wrong command is reported before anything starts.
-            self.files.mode(command.iter().map(Into::into).collect(), None)?;
-            Nodes::Files { flags: self.files.arguments(), start_timeout: self.files.start_timeout }
+            let ports = self.listeners.of_sidecars();
+            self.files.mode(&ports, command.iter().map(Into::into).collect(), None)?;
+            Nodes::Files {
+                flags: [self.files.arguments(), ports.arguments()].concat(),
+                start_timeout: self.files.start_timeout,
+            }
         } else if is_plain {
             Nodes::Sidecars(flags)
         } else {
@@ -79,10 +93,13 @@ impl Dev {
         };
         let port = (!story).then_some(port);
         let repositories = self.repositories;
-        let plan = Plan { supervisors, repositories, database, port, nodes, command, idempotent, path_key, reads };
+        let listeners = self.listeners.listeners();
+        let plan =
+            Plan { supervisors, repositories, database, port, nodes, command, idempotent, path_key, reads, listeners };
         block_on(async {
             let ended = match action {
-                Some(action) => dev::send(&action).await,
+                Some(Subcommand::Action(action)) => dev::send(&action).await,
+                Some(Subcommand::Drill(drill)) => drill.run().await,
                 None if story => dev::tell(&plan, json).await,
                 None => dev::run(&plan).await,
             };

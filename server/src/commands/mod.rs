@@ -18,6 +18,7 @@ mod explain;
 mod help;
 mod history;
 mod init;
+mod listeners;
 mod man;
 mod migrate;
 mod moves;

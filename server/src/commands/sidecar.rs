@@ -1,6 +1,6 @@
 //! `quorate sidecar`
 
-use super::sidecar_files::FilesFlags;
+use super::sidecar_files::{FilesFlags, PortFlags};
 use crate::{
     cli::{Cli, Exit, Trouble, client::Client},
     sidecar::{self, Mode, Plan, Reexecution},
@@ -37,7 +37,7 @@ pub(super) struct Sidecar {
     #[arg(long, value_name = "DIRECTORY")]
     data: PathBuf,
     /// Where the service listens: unix:///PATH or tcp://HOST:PORT. Nothing else may reach it. Required without --files
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "files", conflicts_with = "FilesFlags")]
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "files", conflicts_with_all = ["FilesFlags", "PortFlags"])]
     service: Option<NodeAddress>,
     /// The version of the service. Replicas compare responses and data only within a version. With --files: a part of the program's fingerprint
     #[arg(long, value_name = "TEXT", value_parser = version)]
@@ -71,6 +71,8 @@ pub(super) struct Sidecar {
     caller_key: Vec<hyper::header::HeaderName>,
     #[command(flatten)]
     files: FilesFlags,
+    #[command(flatten)]
+    ports: PortFlags,
     #[command(flatten)]
     snapshots: SnapshotCommands,
     #[command(flatten)]
@@ -287,7 +289,7 @@ impl Sidecar {
                 snapshots: self.snapshots.lines(),
                 command: self.command,
             }),
-            None => self.files.mode(self.command, self.service_version)?,
+            None => self.files.mode(&self.ports, self.command, self.service_version)?,
         };
         sidecar::run(Plan { settings, listen: self.listen, probes: self.probes, mode, json_log: self.json_log, join })
     }

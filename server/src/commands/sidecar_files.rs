@@ -6,6 +6,7 @@ use crate::{
     sidecar::Mode,
 };
 use humantime::format_duration;
+use quorate::rules::sidecar::check_port_name;
 use std::{ffi::OsString, time::Duration};
 
 #[derive(Debug, clap::Args)]
@@ -27,6 +28,9 @@ pub(super) struct FilesFlags {
     /// Runs after each start of the program, before its first call, with the same placeholders. No shell is involved
     #[arg(long, value_name = "COMMAND", value_parser = command_line)]
     after_start: Option<String>,
+    /// Probes the program in place of a gRPC health check, at its start and for --hang-timeout: an HTTP path such as /healthz, or a command with {port} that exits with 0. No shell is involved
+    #[arg(long, value_name = "PATH|COMMAND", value_parser = command_line)]
+    ready: Option<String>,
     /// How long the program and --after-start may take until calls are served
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = time)]
     pub(super) start_timeout: Duration,
@@ -44,6 +48,27 @@ pub(super) struct FilesFlags {
     user: Option<(u32, u32)>,
 }
 
+/// The ports of the program that take TCP connections.
+#[derive(Debug, clap::Args)]
+#[group(requires = "files")]
+#[command(next_help_heading = "Replicating files")]
+pub(super) struct PortFlags {
+    /// The program does not speak gRPC on {port}, which takes the connections of a router's TCP listener instead
+    #[arg(long)]
+    pub(super) tcp: bool,
+    /// Lets TCP listeners reach {port:NAME}, also beside gRPC. Other ports stay closed
+    #[arg(long, value_name = "NAME", value_parser = port_name)]
+    pub(super) expose: Vec<String>,
+}
+
+impl PortFlags {
+    /// For `quorate sidecar`.
+    pub(super) fn arguments(&self) -> Vec<String> {
+        let exposed = self.expose.iter().map(|name| format!("--expose={name}"));
+        self.tcp.then(|| "--tcp".to_owned()).into_iter().chain(exposed).collect()
+    }
+}
+
 impl FilesFlags {
     /// For `quorate sidecar`.
     pub(super) fn arguments(&self) -> Vec<String> {
@@ -58,16 +83,32 @@ impl FilesFlags {
         arguments.extend(self.stop_timeout.map(|limit| format!("--stop-timeout={}", format_duration(limit))));
         arguments.extend(self.long.iter().map(|pattern| format!("--long={pattern}")));
         arguments.extend(self.after_start.iter().map(|line| format!("--after-start={line}")));
+        arguments.extend(self.ready.iter().map(|probe| format!("--ready={probe}")));
         arguments.extend(self.user.map(|(uid, gid)| format!("--user={uid}:{gid}")));
         arguments
     }
 
     #[cfg(target_os = "linux")]
-    pub(super) fn mode(&self, command: Vec<OsString>, version: Option<String>) -> Result<Mode, Trouble> {
-        use quorate_files::{Fsync, Options};
+    pub(super) fn mode(
+        &self,
+        ports: &PortFlags,
+        command: Vec<OsString>,
+        version: Option<String>,
+    ) -> Result<Mode, Trouble> {
+        use quorate_files::{Fsync, Options, Ready};
+        // A command needs a port as its argument, so a single word is no command.
+        let ready = self.ready.as_deref().map(str::trim).map(|probe| {
+            match probe.starts_with('/') && !probe.contains(char::is_whitespace) {
+                true => Ready::Http(probe.to_owned()),
+                false => Ready::Command(super::sidecar::words(Some(probe.to_owned()))),
+            }
+        });
         let options = Options {
             command,
             after_start: super::sidecar::words(self.after_start.clone()),
+            is_tcp: ports.tcp,
+            exposed: ports.expose.iter().cloned().collect(),
+            ready,
             settle: self.settle,
             long: self.long.clone(),
             fsync: if self.fsync == "wait" { Fsync::Wait } else { Fsync::Defer },
@@ -83,9 +124,13 @@ impl FilesFlags {
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub(super) fn mode(&self, _: Vec<OsString>, _: Option<String>) -> Result<Mode, Trouble> {
+    pub(super) fn mode(&self, _: &PortFlags, _: Vec<OsString>, _: Option<String>) -> Result<Mode, Trouble> {
         Err(Trouble::new(Exit::Usage, format!("--files needs Linux, and this is {}", std::env::consts::OS)))
     }
+}
+
+pub(super) fn port_name(text: &str) -> Result<String, &'static str> {
+    check_port_name(text).map(|()| text.to_owned())
 }
 
 fn settle_time(text: &str) -> Result<Duration, &'static str> {

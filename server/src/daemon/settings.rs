@@ -157,7 +157,11 @@ const TOKEN_KEYS: &[TokenKey] = &[
 
 /// Reads the file and the environment. Reports all problems at once.
 pub(super) fn load(file: &Path) -> Result<(Config, Settings), ConfigError> {
-    Config::load_with(file, std::env::vars_os(), Settings::read)
+    let (config, settings) = Config::load_with(file, std::env::vars_os(), Settings::read)?;
+    let Some(router) = &settings.router else { return Ok((config, settings)) };
+    let lost = router.tcp.iter().filter_map(|listener| router.repository_of(listener, &config).err());
+    let problems: Vec<_> = lost.map(|what| Problem::new("router.tcp", what)).collect();
+    if problems.is_empty() { Ok((config, settings)) } else { Err(ConfigError { problems }) }
 }
 
 /// Also checks what only a start would notice. The error has one line for each problem, which begins with its key.
@@ -184,7 +188,11 @@ impl Settings {
     fn read(file: &mut Sections) -> Settings {
         let (tokens, mut problems) = (file.rows(&TOKEN), Vec::new());
         let mut settings = file.table(&SERVER, "token").unwrap_or_default();
-        settings.router = file.table(&quorate_router::keys::SECTION, "");
+        let listeners = file.rows(&quorate_router::keys::TCP);
+        settings.router = file.table(&quorate_router::keys::SECTION, "tcp");
+        if let Some(router) = &mut settings.router {
+            router.tcp = listeners;
+        }
         settings.copier = file.table(&copier::SECTION, "").unwrap_or_default();
         for (position, token) in tokens.into_iter().enumerate() {
             match token.finish(settings.tls_client_ca.is_some()) {

@@ -44,15 +44,26 @@ fn the_example_file_has_every_key_with_a_valid_value() {
     fn paths<T: Default>(of: &Section<T>) -> Vec<String> {
         of.names().map(|key| format!("{}.{key}", of.name)).collect()
     }
-    let all = [paths(&SERVER), paths(&TOKEN), paths(&quorate_router::keys::SECTION), paths(&copier::SECTION)];
+    let all = [
+        paths(&SERVER),
+        paths(&TOKEN),
+        paths(&quorate_router::keys::SECTION),
+        paths(&quorate_router::keys::TCP),
+        paths(&copier::SECTION),
+    ];
     assert_eq!(seen, all.concat().into_iter().collect());
     assert_eq!(read(&text, &[]).unwrap().token.len(), 1);
 }
 
 #[test]
 fn the_reference_page_matches_the_tables() {
-    let tables =
-        [SERVER.reference(), TOKEN.reference(), quorate_router::keys::SECTION.reference(), copier::SECTION.reference()];
+    let tables = [
+        SERVER.reference(),
+        TOKEN.reference(),
+        quorate_router::keys::SECTION.reference(),
+        quorate_router::keys::TCP.reference(),
+        copier::SECTION.reference(),
+    ];
     let (page, path) = (reference_with(&tables.concat()), of_repository("docs/reference/configuration.md"));
     if std::env::var_os("WRITE_DOCS").is_some() {
         fs::write(&path, &page).unwrap();

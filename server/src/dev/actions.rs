@@ -43,6 +43,9 @@ pub(crate) enum Action {
     },
     /// Report on the client's writes since the last report
     Writes,
+    /// For a drill: kills the program's node, and brings it back.
+    #[command(skip)]
+    FailOver,
 }
 
 impl Action {
@@ -60,6 +63,7 @@ impl Action {
             }
             Action::Restart { node } => return restart(cluster, node).await,
             Action::Writes => return writes(cluster).await,
+            Action::FailOver => return program::fail_over(cluster).await,
         };
         let voted_down =
             until(CHANGE_MAX, "the node is voted down", async || cluster.verdict(name, Verdict::Unhealthy).await);

@@ -147,6 +147,14 @@ impl Cluster {
                 TcpListener::bind((Ipv4Addr::LOCALHOST, port))
                     .map_err(|error| format!("port {port}: {error}; choose others with --port"))?;
             }
+            // Stock clients know one port, so each router takes it on a loopback address of its own.
+            let host = Ipv4Addr::new(127, 0, 0, u8::try_from(index + 1)?);
+            let mut routing = format!("{routing}\n");
+            for listener in &plan.listeners {
+                TcpListener::bind((host, listener.port))
+                    .map_err(|error| format!("port {}: {error}; give --tcp or --expose another", listener.port))?;
+                routing += &listener.table(host.into());
+            }
             let name = format!("s{}", index + 1);
             let (file, log) = (folder.join(format!("{name}.toml")), folder.join(format!("{name}.log")));
             fs::write(&file, configuration(&name, &self.database, &self.nodes, socket, (port, router), &routing))?;
@@ -233,7 +241,8 @@ impl Cluster {
     /// Fails unless the node is healthy and has all writes of the busy repository.
     pub(super) async fn in_sync(&self, name: &str) -> Result<(), Failure> {
         self.verdict(name, Verdict::Healthy).await?;
-        let target = Target::Path(VIRTUAL_STORAGE.parse()?, self.traffic()?.path.parse()?);
+        let path = if self.has_files { DEFAULT_PATH } else { &self.traffic()?.path };
+        let target = Target::Path(VIRTUAL_STORAGE.parse()?, path.parse()?);
         let known = self.store.up_to_date(&target).await?.ok_or("the repository is missing")?;
         if known.storages.contains(&name.parse::<Storage>()?) {
             Ok(())
@@ -300,7 +309,7 @@ fn configuration(
     // Debug form is valid TOML for text: quotes and backslashes are escaped.
     format!(
         "name = {name:?}\ndatabase.url = {database:?}\n\n[server]\nsocket = {socket:?}\nlisten = \"127.0.0.1:{port}\"\n\
-         local_viewers = true\n\n[router]\nlisten = \"127.0.0.1:{router}\"\n{routing}\n\n\
+         local_viewers = true\n\n[router]\nlisten = \"127.0.0.1:{router}\"\n{routing}\n\
          [[virtual_storage]]\nname = {VIRTUAL_STORAGE:?}\nnode = [\n{}]\n",
         nodes.iter().map(node).collect::<String>(),
     )

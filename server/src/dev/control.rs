@@ -59,15 +59,26 @@ pub(super) async fn serve(listener: &Listener, cluster: &mut Cluster) -> Result<
     }
 }
 
-/// Sends an action to the running cluster and prints what followed.
-pub(crate) async fn send(action: &Action) -> Result<Exit, Failure> {
-    let Ok(mut stream) = UnixStream::connect(socket()).await else {
-        note("no cluster runs; start one with `quorate dev`");
-        return Ok(Exit::Unreachable);
-    };
+/// Says so if no cluster runs.
+pub(super) async fn is_reachable() -> bool {
+    let connected = UnixStream::connect(socket()).await;
+    connected.inspect_err(|_| note("no cluster runs; start one with `quorate dev`")).is_ok()
+}
+
+/// Has the running cluster carry out an action, and returns what followed.
+pub(super) async fn request(action: &Action, limit: Duration) -> Result<String, Failure> {
+    let mut stream = UnixStream::connect(socket()).await?;
     stream.write_all((serde_json::to_string(action)? + "\n").as_bytes()).await?;
     let mut outcome = String::new();
-    timeout(LIMIT, stream.read_to_string(&mut outcome)).await??;
-    say(&serde_json::from_str::<Result<String, String>>(&outcome)??);
+    timeout(limit, stream.read_to_string(&mut outcome)).await??;
+    Ok(serde_json::from_str::<Result<String, String>>(&outcome)??)
+}
+
+/// Sends an action to the running cluster and prints what followed.
+pub(crate) async fn send(action: &Action) -> Result<Exit, Failure> {
+    if !is_reachable().await {
+        return Ok(Exit::Unreachable);
+    }
+    say(&request(action, LIMIT).await?);
     Ok(Exit::Well)
 }

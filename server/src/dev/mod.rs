@@ -6,6 +6,7 @@
 mod actions;
 mod cluster;
 mod control;
+mod drill;
 mod node;
 mod plan;
 mod ports;
@@ -17,7 +18,8 @@ mod wait;
 
 pub(crate) use actions::Action;
 pub(crate) use control::send;
-pub(crate) use plan::{Nodes, Plan};
+pub(crate) use drill::Drill;
+pub(crate) use plan::{Listener, Nodes, Plan};
 pub(crate) use service::serve as serve_plain;
 pub(crate) use story::tell;
 
@@ -68,7 +70,15 @@ fn introduce(plan: &Plan, cluster: &Cluster) {
     say(&format!("Break it:  {program} dev kill g1 · freeze g1 · slow g2 500ms · restart g1{}", built_in(" · writes")));
     say(&format!("Ask it:    export QUORATE_SERVER={}", cluster.sockets.join(",")));
     say(&format!("           {program} status · history{} · what-if g2 down", with_path(" · explain PATH")));
-    say(&format!("Call it:   gRPC at 127.0.0.1:{}, {service}", port + ROUTER_OFFSET));
+    if plan.listeners.iter().all(|listener| listener.name.is_some()) {
+        say(&format!("Call it:   gRPC at 127.0.0.1:{}, {service}", port + ROUTER_OFFSET));
+    }
+    for Listener { port, name } in &plan.listeners {
+        say(&format!("Call it:   {} at 127.0.0.1:{port}, {service}", name.as_deref().unwrap_or("TCP")));
+    }
+    if cluster.has_files {
+        say(&format!("Test it:   {program} dev drill --write 'COMMAND {{key}}' --check 'COMMAND {{key}}'"));
+    }
     say(&format!("Change it: {program} drain g2 · undrain g2 · balance{}", with_path(" · switchover PATH --to g3")));
     say("Ctrl-C stops and removes everything.");
 }

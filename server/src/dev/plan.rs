@@ -1,6 +1,10 @@
 //! The options of a cluster.
 
-use std::time::Duration;
+use serde::{Deserialize, Serialize};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 /// The repository of a cluster with `--files`.
 pub(super) const DEFAULT_PATH: &str = "main";
@@ -20,6 +24,24 @@ pub(crate) struct Plan {
     pub(crate) idempotent: Vec<String>,
     pub(crate) path_key: String,
     pub(crate) reads: Vec<String>,
+    pub(crate) listeners: Vec<Listener>,
+}
+
+/// A TCP listener that each router has.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Listener {
+    /// Where clients connect.
+    pub(crate) port: u16,
+    /// The `NAME` of the program's `{port:NAME}`. `None`: its `{port}`.
+    pub(crate) name: Option<String>,
+}
+
+impl Listener {
+    /// Its table in the configuration of a router on this address.
+    pub(crate) fn table(&self, host: IpAddr) -> String {
+        let port = self.name.as_ref().map(|name| format!("port = {name:?}\n")).unwrap_or_default();
+        format!("\n[[router.tcp]]\nlisten = \"{}\"\n{port}", SocketAddr::new(host, self.port))
+    }
 }
 
 /// What replicates the service.

@@ -10,6 +10,9 @@ use quorate::store::{NewRepository, Outcome};
 use quorate_server::model::{Answer, FullNode, Verdict};
 use std::time::Duration;
 
+/// The timeout of each step of [`fail_over`]: the default of `--start-timeout`.
+pub(super) const STEP_MAX: Duration = Duration::from_secs(300);
+
 /// Returns when the program serves the new repository.
 pub(super) async fn start(cluster: &Cluster, limit: Duration) -> Result<(), Failure> {
     let storages: Vec<_> = cluster.nodes.iter().map(|node| node.storage.clone()).collect();
@@ -42,4 +45,27 @@ pub(super) async fn until_serving(cluster: &Cluster, failed: Option<&str>, limit
         let log = cluster.nodes.iter().find(|node| node.storage.as_str() == name).map(|node| node.end_of_log());
         format!("the program did not start on {name}: {cause}{}", log.unwrap_or_default()).into()
     })
+}
+
+/// Kills the node on which the program serves, and starts it again once another has taken over.
+pub(super) async fn fail_over(cluster: &mut Cluster) -> Result<String, Failure> {
+    if !cluster.has_files {
+        return Err("a drill needs a cluster of `quorate dev --files`".into());
+    }
+    for node in &mut cluster.nodes {
+        node.start().await?;
+    }
+    until(STEP_MAX, "all replicas are in sync", async || {
+        for node in &cluster.nodes {
+            cluster.in_sync(node.storage.as_str()).await?;
+        }
+        Ok(())
+    })
+    .await?;
+
+    let old = until_serving(cluster, None, STEP_MAX).await?;
+    cluster.node(&old)?.kill().await?;
+    let new = until_serving(cluster, Some(&old), STEP_MAX).await;
+    cluster.node(&old)?.start().await?;
+    Ok(format!("{old} was killed, and {} took over", new?))
 }

@@ -55,6 +55,9 @@ pub struct Programs {
     /// Equal on nodes with the same command and executable. It tells nothing about the arguments.
     #[serde(default)]
     pub fingerprint: Option<String>,
+    /// Whether it runs with `--tcp` and without `--ready`, so that a hung program goes unnoticed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_probe: bool,
 }
 
 /// The program of one repository on one node.

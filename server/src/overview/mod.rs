@@ -2,6 +2,7 @@
 
 mod copies;
 mod credentials;
+mod listeners;
 mod load;
 mod nodes;
 pub(crate) mod placement;

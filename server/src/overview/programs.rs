@@ -38,6 +38,7 @@ pub(crate) fn model(programs: &Programs) -> model::Programs {
         long_methods: programs.long_methods.iter().cloned().collect(),
         executable: programs.installed.as_ref().map(|version| version.executable.clone()),
         fingerprint: programs.installed.as_ref().map(|version| version.fingerprint.clone()),
+        lacks_probe: programs.lacks_probe,
     }
 }
 

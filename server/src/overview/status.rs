@@ -1,7 +1,7 @@
 //! Whether users are affected, by what, and what to do next.
 
 use super::{
-    copies, credentials, load, placement,
+    copies, credentials, listeners, load, placement,
     problem::{LISTED_MAX, problem},
     programs, repositories, sidecars, stalls,
 };
@@ -44,6 +44,7 @@ pub(super) fn status(
     problems.extend(programs::problems(&facts.sidecar_details));
     problems.extend(stalls::problems(&facts.stalls));
     problems.extend(of_nodes(facts));
+    problems.extend(listeners::problems(facts));
     problems.extend(load::problems(&facts.sidecar_details));
     problems.extend(sidecars::problems(facts, healthy));
     problems.extend(stalls::slow_problems(facts));
@@ -119,6 +120,7 @@ fn headline(
         _ if counted.total == 0 => "There are no repositories yet.".to_owned(),
         0 if paused > 0 => format!("Writes to {} of {all} pause for an export.", number(paused)),
         0 if load::is_overloaded(&facts.sidecar_details) => "Some calls are refused because of overload.".to_owned(),
+        0 if listeners::are_refusing(facts) => "Some TCP connections are refused.".to_owned(),
         0 => format!("{all} can be written."),
         unavailable if unavailable == counted.total => format!("None of {all} can be written."),
         unavailable => format!("{} of {all} cannot be written. All others are served.", number(unavailable)),

@@ -17,7 +17,7 @@ use quorate::{
     fencing::{CALL_KEY, EpochGuard, FenceRefusal, REPOSITORY_KEY},
     rules::load::{Ending, PUSHBACK_KEY, PUSHBACK_MILLIS, REFUSED_KEY, Resource},
     rules::sidecar::{AGE_KEY, CRASHES_KEY, CREATED_KEY, FILES_KEY, OUTCOME_KEY, Outcome, PROGRAM_PREFIX, ROUTE_KEY},
-    transport::grpc::{grpc_timeout, span::Span},
+    transport::grpc::{grpc_timeout, span::Span, tunnel},
 };
 use std::{
     borrow::Cow,
@@ -33,7 +33,7 @@ use xxhash_rust::xxh3::xxh3_128;
 const PATH_KEY: &str = "quorate-path";
 const REQUEST_ID_KEY: &str = "quorate-request-id";
 /// The keys `quorate-*` that reach the service, beside those of the engine.
-const OF_SERVICES: [&str; 3] = [PATH_KEY, REPOSITORY_KEY, REQUEST_ID_KEY];
+const OF_SERVICES: [&str; 4] = [PATH_KEY, REPOSITORY_KEY, REQUEST_ID_KEY, tunnel::PORT_KEY];
 
 /// A call without a response from the service.
 pub(super) struct Ended(pub(super) Outcome, pub(super) Status);
@@ -127,7 +127,14 @@ async fn call(node: &Node, mut head: Parts, body: GrpcBody) -> Result<Response<G
     }
     let (headers, method) = (&head.headers, head.uri.path());
     let is_internal = ["/quorate.node.", "/quorate.snapshot."].iter().any(|own| method.starts_with(own));
-    let guard = head.extensions.get::<EpochGuard>().filter(|_| !is_internal);
+    let is_tunnel = method == tunnel::METHOD;
+    if is_tunnel && node.front.is_none() {
+        return Err(Ended::invalid(format!(
+            "{} runs without --files, so it takes no TCP connections",
+            node.membership.name()
+        )));
+    }
+    let guard = head.extensions.get::<EpochGuard>().filter(|_| is_tunnel || !is_internal);
     let path = text(headers, PATH_KEY).filter(|path| !path.is_empty());
     let Some((guard, path)) = guard.zip(path.map(Cow::into_owned)) else {
         return Err(Ended::invalid("this node is a sidecar, and takes only the calls of routers of its own version"));

@@ -22,6 +22,7 @@ pub(crate) mod handlers;
 pub(crate) mod load;
 pub(crate) mod new_paths;
 pub(crate) mod positions;
+pub(crate) mod process_group;
 pub(crate) mod quarantine;
 pub(crate) mod restore;
 pub(crate) mod rewind;

@@ -21,8 +21,8 @@ pub use identity::{Lineage, RESPONDER_KEY, Responder, Roster, Sightings, Stamp, 
 pub use mode::{FILES_LOG_PREFIX, GIVEN_UP, storages_of_files, wrong_mode};
 #[doc(hidden)]
 pub use programs::{
-    PROGRAM_FAILED, ProgramRun, ProgramState, ProgramVersion, Programs, SeedCall, is_wake_due, last_served,
-    next_in_turn,
+    PROGRAM_FAILED, ProgramRun, ProgramState, ProgramVersion, Programs, SeedCall, check_port_name, flag_of_port,
+    is_wake_due, last_served, next_in_turn,
 };
 pub use report::{Condition, Finding, Report, Totals, Usage};
 pub use versions::{Details, SidecarMessage, SupervisorMessage, Versions};

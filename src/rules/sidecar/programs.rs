@@ -38,6 +38,15 @@ pub struct Programs {
     /// The longest time for which it prepares a planned change of a primary. `None` from an earlier release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handover_max: Option<Duration>,
+    /// Whether `{port}` takes TCP connections instead of gRPC calls.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_tcp: bool,
+    /// The names of the other ports that take them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub exposed: BTreeSet<String>,
+    /// Whether nothing checks that the program responds.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_probe: bool,
 }
 
 /// Tells two programs apart, and shows neither their arguments nor their environment.
@@ -52,6 +61,19 @@ pub struct ProgramVersion {
 /// The version that has last begun to serve on any of these nodes.
 pub fn last_served<'a>(nodes: impl Iterator<Item = &'a Programs>) -> Option<&'a ProgramVersion> {
     nodes.filter_map(|programs| programs.served.as_ref()).max_by_key(|(_, epoch)| *epoch).map(|(version, _)| version)
+}
+
+/// Checks the `NAME` of a `{port:NAME}` that takes TCP connections.
+pub fn check_port_name(name: &str) -> Result<(), &'static str> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    let is_name = (1..=64).contains(&name.len()) && name.bytes().all(is_allowed);
+    if is_name { Ok(()) } else { Err("it must be the NAME of a {port:NAME}: 1 to 64 letters, digits, `_` and `-`") }
+}
+
+/// The flag with which a sidecar takes TCP connections for this port. `None` stands for `{port}`.
+#[must_use]
+pub fn flag_of_port(name: Option<&str>) -> String {
+    name.map_or_else(|| "--tcp".to_owned(), |name| format!("--expose {name}"))
 }
 
 /// The program of one repository.

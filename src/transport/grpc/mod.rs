@@ -54,6 +54,8 @@ pub mod span;
 mod timeout;
 mod tls;
 mod tracking;
+#[doc(hidden)] // For the router and the sidecar.
+pub mod tunnel;
 mod write_coalescer;
 
 pub(crate) use abandoned::Abandoned;

@@ -8,14 +8,14 @@ const ORDERS: &[(&str, &[&str])] = &[
         "router/src/",
         &[
             "local",
-            "service",
+            "service tcp",
             "read write standard shed",
             "protocols reflection",
             "sidecar library field",
             "call",
             "target port keys waiting",
             "options decision",
-            "metadata guess",
+            "metadata guess listener",
             "refusal traffic background certificate",
         ],
     ),
@@ -82,7 +82,12 @@ const ORDERS: &[(&str, &[&str])] = &[
     ),
     (
         "server/src/overview/",
-        &["status", "copies placement repositories", "credentials load nodes programs sidecars stalls", "problem"],
+        &[
+            "status",
+            "copies placement repositories",
+            "credentials listeners load nodes programs sidecars stalls",
+            "problem",
+        ],
     ),
 ];
 

@@ -23,9 +23,17 @@ impl Instructions<'_> {
             text += &self.cli(&["repo", "add", "main", "--yes", "--reason", "new cluster"]);
         }
         text += &self.cli(&["status"]);
-        text + &format!(
-            "\n# Clients call port {ROUTER_PORT} of any supervisor, by mutual TLS with the files in {out}/client.\n"
-        )
+
+        text += "\n";
+        let tls = format!("by mutual TLS with the files in {out}/client");
+        if self.layout.listeners.iter().all(|listener| listener.name.is_some()) {
+            text += &format!("# Clients call port {ROUTER_PORT} of any supervisor, {tls}.\n");
+        }
+        let access = if self.layout.program_authenticates { "with the program's own credentials" } else { &tls };
+        for listener in &self.layout.listeners {
+            text += &format!("# Clients connect to port {} of any supervisor, {access}.\n", listener.port);
+        }
+        text
     }
 
     pub(super) fn for_new_node(&self, machine: &Machine<'_>) -> String {
@@ -57,7 +65,7 @@ impl Instructions<'_> {
     }
 
     fn start(&self, machines: &[Machine<'_>]) -> String {
-        let Layout { service, command, .. } = self.layout;
+        let Layout { service, flags, command, .. } = self.layout;
         let mut text = String::new();
         if self.layout.systemd {
             text += "\n# Start the units:\n";
@@ -65,7 +73,7 @@ impl Instructions<'_> {
         } else {
             for machine in machines {
                 text += &format!("\n# Keep running on {}:\n", machine.host);
-                text.extend(machine.commands(service.as_deref(), command).iter().map(|words| shell_line(words)));
+                text.extend(machine.commands(service.as_deref(), flags, command).iter().map(|words| shell_line(words)));
             }
         }
         text + "\n# Then, from here:\n"

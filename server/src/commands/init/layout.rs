@@ -1,6 +1,10 @@
 //! Which machine runs what. It is stored beside the credentials, so that a later host gets the same commands.
 
-use super::{hosts::Host, machine::Machine};
+use super::{
+    hosts::Host,
+    machine::{API_PORT, Machine, PROBES_PORT, ROUTER_PORT, SIDECAR_PORT},
+};
+use crate::dev::Listener;
 use quorate::rules::address::{AddressParts, NodeAddress};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -19,7 +23,14 @@ pub(super) struct Layout {
     pub(super) data: String,
     /// `None`: sidecars replicate files.
     pub(super) service: Option<String>,
+    /// Further flags of each sidecar.
+    #[serde(default)]
+    pub(super) flags: Vec<String>,
     pub(super) command: Vec<String>,
+    #[serde(default)]
+    pub(super) listeners: Vec<Listener>,
+    #[serde(default)]
+    pub(super) program_authenticates: bool,
     pub(super) systemd: bool,
 }
 
@@ -45,9 +56,11 @@ impl Layout {
         if self.systemd && self.is_local() {
             return Err("--systemd is not allowed with loopback hosts: a machine has one of each unit".to_owned());
         }
-        if self.systemd && self.command.iter().any(|word| word.contains(char::is_control)) {
+        if self.systemd && self.command.iter().chain(&self.flags).any(|word| word.contains(char::is_control)) {
             return Err("--systemd is not allowed with a control character in COMMAND: put it into a script".to_owned());
         }
+
+        self.check_listeners()?;
 
         let Some(template) = &self.service else { return Ok(()) };
         for host in &self.nodes {
@@ -57,6 +70,24 @@ impl Layout {
             {
                 let allowed = "each node needs its own, as with tcp://{host}:50051";
                 return Err(format!("--service {template} is not allowed: {allowed}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_listeners(&self) -> Result<(), String> {
+        let mut taken = BTreeSet::from([SIDECAR_PORT, API_PORT, PROBES_PORT, ROUTER_PORT]);
+        for Listener { port, name } in &self.listeners {
+            let flag = name.as_ref().map_or_else(|| format!("--tcp {port}"), |name| format!("--expose {name}={port}"));
+            if self.service.is_some() {
+                return Err(format!("{flag} needs --files"));
+            }
+            if !taken.insert(*port) {
+                return Err(format!("{flag} is not allowed: quorate or another listener has that port"));
+            }
+            let placeholder = name.as_ref().map(|name| format!("{{port:{name}}}"));
+            if let Some(missing) = placeholder.filter(|text| !self.command.iter().any(|word| word.contains(text))) {
+                return Err(format!("{flag} is not allowed: COMMAND has no {missing}"));
             }
         }
         Ok(())

@@ -1,11 +1,12 @@
 //! One machine of a new cluster: its configuration and its commands.
 
 use super::{database::Database, hosts::Host};
+use crate::dev::Listener;
 use toml::Value;
 
 pub(super) const SIDECAR_PORT: u16 = 2305;
 pub(super) const API_PORT: u16 = 8470;
-const PROBES_PORT: u16 = 8471;
+pub(super) const PROBES_PORT: u16 = 8471;
 pub(super) const ROUTER_PORT: u16 = 8480;
 const REPLICATION_FACTOR: usize = 3;
 
@@ -20,6 +21,9 @@ pub(super) struct Cluster<'a> {
     pub(super) admin_hash: String,
     /// Whether its sidecars run with `--files`.
     pub(super) has_files: bool,
+    pub(super) listeners: &'a [Listener],
+    /// Whether the listeners do without client certificates.
+    pub(super) program_authenticates: bool,
 }
 
 pub(super) struct Machine<'a> {
@@ -40,7 +44,7 @@ impl Machine<'_> {
     }
 
     pub(super) fn configuration(&self, name: &str, cluster: &Cluster<'_>) -> String {
-        let Cluster { machines, database, admin_hash, has_files } = cluster;
+        let Cluster { machines, database, admin_hash, has_files, listeners, program_authenticates } = cluster;
         let default_path = if *has_files { "default_path = \"main\"\n" } else { "" };
         let file = |name: &str| Value::from(self.path(name));
         let [ca, certificate, key, token] = ["ca.pem", "tls.pem", "tls.key", "token"].map(file);
@@ -48,6 +52,9 @@ impl Machine<'_> {
         // Supervisors on one machine cannot share the default socket.
         let socket = if self.host.is_loopback() { "socket = \"\"\n" } else { "" };
         let supervisors = machines.iter().filter(|machine| machine.supervisor.is_some()).count();
+
+        let access = if *program_authenticates { "program_authenticates = true\n" } else { "tls = true\n" };
+        let listeners: String = listeners.iter().map(|listener| listener.table(router.ip()) + access).collect();
 
         let mut database_keys = format!("url = {}\n", Value::from(database.url.as_str()));
         if database.adds_verification {
@@ -82,7 +89,7 @@ listen = "{router}"
 {default_path}tls_certificate = {certificate}
 tls_key = {key}
 tls_client_ca = {ca}
-
+{listeners}
 [[virtual_storage]]
 name = "default"
 default_replication_factor = {replication_factor}
@@ -104,7 +111,12 @@ sha256 = "{admin_hash}"
     }
 
     /// The words of each command that must keep running. Without the address of a service, the sidecar replicates files.
-    pub(super) fn commands(&self, service: Option<&str>, service_command: &[String]) -> Vec<Vec<String>> {
+    pub(super) fn commands(
+        &self,
+        service: Option<&str>,
+        flags: &[String],
+        service_command: &[String],
+    ) -> Vec<Vec<String>> {
         let mut commands = Vec::new();
         if let Some(name) = &self.node {
             let mut words = vec!["quorate".to_owned(), "sidecar".to_owned()];
@@ -123,6 +135,7 @@ sha256 = "{admin_hash}"
                 Some(address) => words.extend(["--service".to_owned(), self.host.fill(address)]),
                 None => words.push("--files".to_owned()),
             }
+            words.extend_from_slice(flags);
             if !service_command.is_empty() {
                 words.push("--".to_owned());
                 words.extend(service_command.iter().map(|word| self.host.fill(word)));

@@ -10,6 +10,7 @@ mod layout;
 mod machine;
 mod systemd;
 
+use super::{listeners::ListenerFlags, sidecar::command_line};
 use crate::{
     cli::{
         Cli, Exit, Trouble,
@@ -28,8 +29,20 @@ use quorate_server::words::beside_database;
 use std::{collections::BTreeMap, error::Error, path::PathBuf};
 
 /// The flags that describe a new cluster. `--database` is not among them, because the environment may set it.
-const OF_NEW_CLUSTER: [&str; 9] =
-    ["hosts", "nodes", "database_ca", "install", "data", "service", "files", "systemd", "command"];
+const OF_NEW_CLUSTER: [&str; 12] = [
+    "hosts",
+    "nodes",
+    "database_ca",
+    "install",
+    "data",
+    "service",
+    "files",
+    "ListenerFlags",
+    "program_authenticates",
+    "ready",
+    "systemd",
+    "command",
+];
 
 /// Contents by path.
 type Files = BTreeMap<String, String>;
@@ -73,6 +86,14 @@ pub(super) struct Init {
     /// Replicate the files of COMMAND, as `quorate sidecar --files` does. Calls that name no repository go to `main`
     #[arg(long, requires = "command", conflicts_with = "service")]
     files: bool,
+    #[command(flatten)]
+    listeners: ListenerFlags,
+    /// The program demands credentials from all clients, also from 127.0.0.1. TCP listeners then need no TLS and no client certificates
+    #[arg(long, requires = "ListenerFlags")]
+    program_authenticates: bool,
+    /// With --files: the sidecars' probe of the program, an HTTP path or a command with {port}
+    #[arg(long, value_name = "PATH|COMMAND", value_parser = command_line, requires = "files", conflicts_with = "service")]
+    ready: Option<String>,
     /// Write files and print commands for the units of the package, instead of commands that you keep running
     #[arg(long, conflicts_with_all = ["install", "data"])]
     systemd: bool,
@@ -111,13 +132,18 @@ impl Init {
         }
 
         let hosts = hosts::parse_list("hosts", &self.hosts)?;
+        let mut flags = self.listeners.of_sidecars().arguments();
+        flags.extend(self.ready.map(|probe| format!("--ready={probe}")));
         let layout = Layout {
             nodes: if self.nodes.is_empty() { hosts.clone() } else { hosts::parse_list("nodes", &self.nodes)? },
             hosts,
             install: self.install,
             data: self.data,
             service: (!self.files).then_some(self.service),
+            flags,
             command: self.command,
+            listeners: self.listeners.listeners(),
+            program_authenticates: self.program_authenticates,
             systemd: self.systemd,
         };
         layout.check()?;
@@ -140,7 +166,14 @@ fn new_files(layout: &Layout, out: &str, database: &Database) -> Result<Files, B
     let (node_token, _) = token::create()?;
     let (admin_token, admin_hash) = token::create()?;
     let machines = layout.machines(out);
-    let cluster = Cluster { machines: &machines, database, admin_hash, has_files: layout.service.is_none() };
+    let cluster = Cluster {
+        machines: &machines,
+        database,
+        admin_hash,
+        has_files: layout.service.is_none(),
+        listeners: &layout.listeners,
+        program_authenticates: layout.program_authenticates,
+    };
     let for_tls = |names| {
         let mut files = authority.issue(names)?;
         files.insert("ca.pem".to_owned(), authority.pem.clone());

@@ -9,6 +9,7 @@ use super::{
 const ENVIRONMENT_FILE: &str = "sidecar.env";
 /// The sidecar's user cannot read the supervisor's directory.
 const OF_SIDECAR: &str = "/etc/quorate-sidecar";
+const UNPRIVILEGED_PORT_MIN: u16 = 1_024;
 
 /// In double quotes, with a backslash before each of these characters.
 fn quoted(text: &str, special: &[char]) -> String {
@@ -22,8 +23,9 @@ pub(super) fn files(layout: &Layout, machine: &Machine<'_>) -> Files {
     let host = machine.host;
     // systemd removes one level of quotes when it reads the file, and another when it splits the command.
     let words = layout.command.iter().map(|word| quoted(&host.fill(word), &['"', '\\']));
-    let flags =
+    let mut flags =
         format!("--tls-certificate {OF_SIDECAR}/tls.pem --tls-key {OF_SIDECAR}/tls.key --tls-ca {OF_SIDECAR}/ca.pem");
+    flags.extend(layout.flags.iter().map(|flag| format!(" {}", quoted(flag, &['"', '\\']))));
     let mut variables = vec![
         ("SIDECAR_NAME", name),
         ("SIDECAR_LISTEN", host.listen(SIDECAR_PORT).to_string()),
@@ -63,6 +65,9 @@ pub(super) fn start(layout: &Layout, machine: &Machine<'_>) -> String {
     if machine.node.is_some() && layout.service.is_none() {
         script +=
             "install -D -m 644 -t /etc/systemd/system/quorate-sidecar.service.d /usr/share/quorate/files.conf && ";
+    }
+    if machine.supervisor.is_some() && layout.listeners.iter().any(|listener| listener.port < UNPRIVILEGED_PORT_MIN) {
+        script += "install -D -m 644 -t /etc/systemd/system/quorate.service.d /usr/share/quorate/low-ports.conf && ";
     }
     script += "systemctl enable --now --no-block";
     script.extend(machine.supervisor.as_ref().map(|_| " quorate"));

@@ -8,6 +8,7 @@ mod processes;
 mod program;
 mod routing;
 mod stored;
+mod tcp;
 mod upgrades;
 
 use quorate_blobs::proto::{Blob, GetRequest, blobs_client::BlobsClient};

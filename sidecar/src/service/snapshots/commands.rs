@@ -1,14 +1,16 @@
 //! Snapshots by commands, so that the service's code stays untouched.
 
 use super::{Data, Snapshots};
-use crate::payload::{CHUNK, Spool};
+use crate::{
+    payload::{CHUNK, Spool},
+    service::process_group::ProcessGroup,
+};
 use bytes::{Bytes, BytesMut};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
     env,
     ffi::OsString,
@@ -20,7 +22,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _},
-    process::{Child, Command},
+    process::Command,
 };
 use tokio_util::io::StreamReader;
 use xxhash_rust::xxh3::Xxh3;
@@ -94,9 +96,9 @@ impl Commands {
     }
 }
 
-/// A command with its children, which are killed if it is dropped before it has exited.
+/// A snapshot command that was started.
 struct Running {
-    child: Child,
+    group: ProcessGroup,
     name: String,
 }
 
@@ -106,27 +108,19 @@ impl Running {
             words.split_first().ok_or_else(|| io::Error::other("a snapshot command is empty"))?;
         let (mut command, name) = (Command::new(program), program.to_string_lossy().into_owned());
         crate::service::environment::withhold_credentials(&mut command);
-        match command.args(arguments).env("QUORATE_PATH", path).stdin(stdin).stdout(stdout).process_group(0).spawn() {
-            Ok(child) => Ok(Self { child, name }),
+        match ProcessGroup::spawn(command.args(arguments).env("QUORATE_PATH", path).stdin(stdin).stdout(stdout)) {
+            Ok(group) => Ok(Self { group, name }),
             Err(error) => Err(io::Error::new(error.kind(), format!("{name:?} cannot be started: {error}"))),
         }
     }
 
     async fn succeeds(&mut self) -> io::Result<()> {
-        let status = self.child.wait().await?;
+        let status = self.group.leader.wait().await?;
         if status.success() {
             Ok(())
         } else {
             let kind = if status.code() == Some(EX_USAGE) { io::ErrorKind::InvalidInput } else { io::ErrorKind::Other };
             Err(io::Error::new(kind, format!("{:?} has ended with {status}", self.name)))
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        if let Some(group) = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
-            let _ = kill_process_group(group, Signal::KILL);
         }
     }
 }
@@ -138,7 +132,7 @@ fn output(words: &[OsString], path: &str) -> Data {
     };
     Box::pin(stream::try_unfold(running, async |mut running| {
         let mut chunk = BytesMut::with_capacity(CHUNK);
-        if running.child.stdout.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.read_buf(&mut chunk).await? == 0 {
+        if running.group.leader.stdout.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.read_buf(&mut chunk).await? == 0 {
             return running.succeeds().await.map(|()| None);
         }
         Ok(Some((chunk.freeze(), running)))

@@ -1,8 +1,14 @@
 //! All metrics with their names, labels and meanings. A test compares this list with `docs/reference/metrics.md`.
 //!
 //! A metric with Praefect's name and labels means the same as there. `virtual_storage` was added where a storage's name
-//! alone would be ambiguous. Labels have a limited number of values: names of nodes and virtual storages, and words
-//! from the code, but no repositories, paths, addresses or error texts.
+//! alone would be ambiguous. Labels have a limited number of values: names of nodes, virtual storages and listeners, and words
+//! from the code, but no repositories, paths, peers' addresses or error texts.
+
+mod router;
+
+pub use router::{
+    ROUTED_ADDED, ROUTED_CALLS, ROUTED_CONNECTIONS, ROUTED_CONNECTIONS_REFUSED, ROUTED_REPEATS, ROUTED_WAITING,
+};
 
 /// Definition of a metric.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -404,37 +410,6 @@ pub const SKIPPED_REVISIONS: Metric = Metric {
     help: "Intermediate revisions that were not sent to slow subscribers",
 };
 
-/// Calls through the router.
-pub const ROUTED_CALLS: Metric = Metric {
-    name: "quorate_routed_calls_total",
-    kind: Kind::Counter,
-    labels: &["kind", "virtual_storage", "storage", "outcome"],
-    help: "Calls that the router has completed, by kind (read, write), by the node that responded last (empty: none did) \
-           and by outcome: ok, or the gRPC code of the error",
-};
-/// Repeated calls.
-pub const ROUTED_REPEATS: Metric = Metric {
-    name: "quorate_routed_repeats_total",
-    kind: Kind::Counter,
-    labels: &["kind"],
-    help: "Calls that the router retried, because the node had failed or refused them, by kind",
-};
-/// Calls that wait in the router.
-pub const ROUTED_WAITING: Metric = Metric {
-    name: "quorate_routed_waiting",
-    kind: Kind::Gauge,
-    labels: &[],
-    help: "Calls that wait in the router for a primary or an up-to-date replica",
-};
-/// The time that the router adds.
-pub const ROUTED_ADDED: Metric = Metric {
-    name: "quorate_routed_added_seconds",
-    kind: Kind::Histogram(ADDED_SECONDS),
-    labels: &["kind"],
-    help: "Seconds of a call in the router itself, by kind: until the node that responded was called, and for the \
-           acknowledgement of a write",
-};
-
 #[doc(hidden)]
 pub use crate::renamed::metrics::*;
 
@@ -495,4 +470,6 @@ pub const ALL: &[&Metric] = &[
     &ROUTED_REPEATS,
     &ROUTED_WAITING,
     &ROUTED_ADDED,
+    &ROUTED_CONNECTIONS,
+    &ROUTED_CONNECTIONS_REFUSED,
 ];
