@@ -1,6 +1,10 @@
 //! Calls on their way through a run. Each test plays the gate and the program.
 
-use super::{End, Run, probe::Probe, ticket::Event};
+use super::{
+    End, Run,
+    probe::Probe,
+    ticket::{Event, Phase},
+};
 use crate::{
     call::{Calls, Tunnels},
     cut::{Cut, Row},
@@ -287,6 +291,7 @@ async fn the_opening_the_bytes_and_the_close_of_a_tunnel_each_wait_for_the_gate_
     }
 
     let mut stage = Stage::new().await;
+    stage.run.phase.send_replace(Phase::Serving);
     let (_client, request) = open_body(b"");
     let run = std::future::ready(Ok(Arc::clone(&stage.run)));
     let opening = Arc::new(Tunnels::new(true, &[].into())).open(run, Request::new(request));
