@@ -26,6 +26,8 @@ type lab struct {
 	fail context.CancelCauseFunc
 
 	serviceFlags, sidecarFlags []string
+	// program takes the place of etcd behind sidecars with --files.
+	program *tcpProgram
 }
 
 // ok records an error, and returns whether the run goes on.

@@ -123,24 +123,29 @@ func (l *lab) load(c client, w workload, failed *failures) []time.Duration {
 }
 
 // gap returns the longest time between two acknowledged writes of one caller around a fault.
-func (l *lab) gap(c client, failed *failures, fault func()) (longest time.Duration) {
+func (l *lab) gap(c client, failed *failures, fault func()) time.Duration {
+	return l.gapOf(func(n int) error { return c.write(l.ctx, 0, key(0, n)) }, steadyWrites, failed, fault)
+}
+
+// gapOf is like gap for any write, of which writesAround must succeed before and after the fault.
+func (l *lab) gapOf(write func(n int) error, writesAround int64, failed *failures, fault func()) (longest time.Duration) {
 	var acknowledged atomic.Int64
 	var ended atomic.Bool
 	var caller sync.WaitGroup
 	caller.Go(func() {
 		for n, last := 0, time.Now(); l.ctx.Err() == nil && !ended.Load(); n++ {
-			if err := c.write(l.ctx, 0, key(0, n)); err != nil {
+			if err := write(n); err != nil {
 				failed.record(err)
 				continue
 			}
-			if acknowledged.Add(1) > steadyWrites {
+			if acknowledged.Add(1) > writesAround {
 				longest = max(longest, time.Since(last))
 			}
 			last = time.Now()
 		}
 	})
 	steady := func() {
-		goal := acknowledged.Load() + steadyWrites
+		goal := acknowledged.Load() + writesAround
 		l.wait("writes succeed", func() bool { return acknowledged.Load() >= goal })
 	}
 	steady()

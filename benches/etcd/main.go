@@ -84,11 +84,18 @@ func main() {
 	flag.BoolVar(&o.isLoad, "load", false, "measures overload and recovery instead")
 	flag.BoolVar(&o.isPaired, "paired", false, "runs the systems at once, loads them in turns, and prints only ratios")
 	flag.IntVar(&o.active, "repositories", 10_000, "that are active when -load kills a node; at least 64")
+	isTCP := flag.Bool("tcp", false, "compares Redis and Gitea with themselves alone instead, by default with -duration 1s -trials 3; needs root")
 	flag.Usage = func() {
 		fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] QUORATE_BINARY, with key_value beside it")
 		flag.PrintDefaults()
 	}
 	flag.Parse()
+	if *isTCP {
+		// This mode has other defaults, which the flags override again.
+		o.duration = time.Second
+		o.trials = 3
+		flag.Parse()
+	}
 	if flag.NArg() != 1 || o.trials < 1 || o.duration <= 0 || o.megabytes < 1 || o.active < manyCallers {
 		flag.Usage()
 		os.Exit(2)
@@ -104,6 +111,10 @@ func main() {
 		log.Fatal("-load excludes -counts, -callgrind and -rebuild")
 	case o.isPaired && (o.counts || *isRebuild || o.isLoad || o.rtt > 0):
 		log.Fatal("-paired excludes -counts, -callgrind, -rebuild, -load and -rtt")
+	case *isTCP && (o.counts || *isRebuild || o.isLoad || o.isPaired || o.rtt > 0 || o.former != "" || *names != ""):
+		log.Fatal("-tcp excludes -counts, -callgrind, -rebuild, -load, -paired, -rtt, -former and -systems")
+	case *isTCP:
+		allowed = tcpRows(tcpPrograms...)
 	case o.isLoad:
 		allowed = scenarioNames()
 	case o.isPaired:
@@ -113,6 +124,11 @@ func main() {
 	}
 	if !o.wants(allowed...) {
 		log.Fatalf("-rows: %q matches none of:\n%s", *rows, strings.Join(allowed, "\n"))
+	}
+	if *isTCP {
+		if err := enterNetworkNamespace(); err != nil {
+			log.Fatal("-tcp needs a network namespace: ", err)
+		}
 	}
 	o.binary = executable(flag.Arg(0))
 	if o.former != "" {
@@ -128,6 +144,11 @@ func main() {
 	defer fail(nil)
 
 	quorateVersion := must(version(o.binary))
+	if *isTCP {
+		fmt.Printf("%s; %d cores; -duration %v -trials %d\n", quorateVersion, runtime.NumCPU(), o.duration, o.trials)
+		o.measureTCP(ctx)
+		return
+	}
 	if *isRebuild {
 		fmt.Printf("%s; %s; %d cores; -size %d -duration %v\n", quorateVersion, must(version("etcd")), runtime.NumCPU(), o.megabytes, o.duration)
 		must(o.run(ctx, "rebuild", measureRebuild))

@@ -96,9 +96,9 @@ type cluster interface {
 
 func milliseconds(duration time.Duration) float64 { return duration.Seconds() * 1e3 }
 
-func median(durations []time.Duration) time.Duration {
-	slices.Sort(durations)
-	return (durations[(len(durations)-1)/2] + durations[len(durations)/2]) / 2
+func median[T time.Duration | float64](values []T) T {
+	slices.Sort(values)
+	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
 }
 
 // fill creates the repositories, and the keys that are read.

@@ -102,6 +102,10 @@ func (q *quorate) startSupervisor(i int) {
 		Router:      q.address(routerPort + i),
 		Settings:    []string{"consensus.expected_supervisors = 3", "router.create = true", fmt.Sprintf("router.reads = [%q]", q.router.get)},
 	}
+	if q.program != nil && i == 0 {
+		supervisor.Settings = append(supervisor.Settings, fmt.Sprintf("router.default_path = %q", repositoryPath(0)))
+		supervisor.Listeners = []rig.Listener{{Listen: q.address(listenerPort)}}
+	}
 	if q.counts {
 		supervisor.Settings = append(supervisor.Settings, rareProbes)
 	}
@@ -135,6 +139,12 @@ func (q *quorate) startMember(i int) {
 		q.start(name, q.service, q.Path(name), sidecar.Listen, "--node", name)
 		return
 	case withFiles:
+		if q.program != nil {
+			sidecar.Flags = []string{"--files", "--tcp", "--ready", q.program.ready}
+			sidecar.Service = q.program.command(q.lab, "{dir}", "{port}", "{port:ssh}")
+			q.start(name, sidecar.Words(inGroupOf(i, q.binary)...)...)
+			return
+		}
 		sidecar.Flags = []string{"--files"}
 		sidecar.Service = singleEtcd("{dir}/etcd", "{listen}", "127.0.0.1:{port:peer}")
 	}

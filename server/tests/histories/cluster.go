@@ -54,9 +54,11 @@ type cluster struct {
 	hasVolumes bool              // each node has a file system of its own
 	hasFiles   bool              // sidecars replicate files, so the service runs on primaries only
 	// serviceOf returns the command of a node's service, and the flags that tell the sidecar about it.
-	serviceOf  func(node string) (command, flags []string)
-	namespaces map[string]string // by host: the id of a process in it
-	tables     atomic.Int64
+	serviceOf func(node string) (command, flags []string)
+	// listenersOf, if set, returns a router's TCP listeners.
+	listenersOf func(router string) []rig.Listener
+	namespaces  map[string]string // by host: the id of a process in it
+	tables      atomic.Int64
 }
 
 func newCluster(directory string) *cluster {
@@ -310,6 +312,9 @@ func (c *cluster) configure(at []string) {
 	for _, host := range supervisors {
 		supervisor.Name = host
 		supervisor.Router = addressOf(host) + ":" + routerPort
+		if c.listenersOf != nil {
+			supervisor.Listeners = c.listenersOf(host)
+		}
 		must(c.Configure(supervisor))
 	}
 }

@@ -40,10 +40,10 @@ const (
 
 type etcd struct {
 	progress
+	pace
 	clients   map[string]*clientv3.Client // by router
 	calls     atomic.Int64
 	lastValue atomic.Int64
-	rushUntil atomic.Int64
 	stopped   atomic.Bool
 	running   sync.WaitGroup
 	file      io.Writer
@@ -86,22 +86,7 @@ func (e *etcd) start() {
 	}
 }
 
-// pause saves CPU between faults.
-func (e *etcd) pause(random *rand.Rand) {
-	time.Sleep(time.Millisecond)
-	for range random.IntN(20) {
-		if int64(now()) > e.rushUntil.Load() {
-			time.Sleep(tick / 4)
-		}
-	}
-}
-
 func (*etcd) callsMin() tally { return tally{writes: 30, reads: 30} }
-
-func (e *etcd) rush() {
-	e.rushUntil.Store(int64(now() + tick))
-	time.Sleep(tick / 2)
-}
 
 func (e *etcd) record(edit func(*etcdHistory)) {
 	e.mu.Lock()

@@ -79,7 +79,7 @@ var (
 	// A write may be on two disks only. So one is lost at a time, and only after a recovery.
 	losingData = []string{"empty-disk", "flip-bit", "truncate-log", "ignore-imports"}
 	// These demand something of the cluster while they last, or change all supervisors. No other fault overlaps.
-	solitary       = []string{"power-cut-all", "ignore-imports", "fail-digests", "mix-addresses", "clone-node"}
+	solitary       = []string{"power-cut-all", "ignore-imports", "fail-digests", "mix-addresses", "clone-node", "drain"}
 	needingVolumes = []string{"power-cut", "power-cut-all", "lose-volume"}
 	needingDigest  = []string{"ignore-imports", "fail-digests"}
 )

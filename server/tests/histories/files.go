@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	workloadName   = flag.String("workload", "etcd", "etcd, mmap, temporal or optuna")
+	workloadName   = flag.String("workload", "etcd", "etcd, mmap, temporal, optuna, redis or gitea")
 	isUnreplicated = flag.Bool("unreplicated", false, "keeps the program's files outside {dir}, so the checks must fail")
 )
 
@@ -62,6 +62,12 @@ func (p *progress) latest(kind string) time.Duration {
 	return p.began[kind]
 }
 
+func (p *progress) count(kind string) int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.counts[kind]
+}
+
 func (p *progress) written(string) time.Duration { return p.latest(acknowledgedWrites) }
 
 // demand waits until the clients, which were never restarted, achieve each kind once more.
@@ -84,7 +90,9 @@ type filesTest struct {
 }
 
 func testFiles(c *cluster) {
-	workloads := map[string]workload{"etcd": &etcd{}, "mmap": &mapped{}, "temporal": &temporal{}, "optuna": &optuna{}}
+	workloads := map[string]workload{
+		"etcd": &etcd{}, "mmap": &mapped{}, "temporal": &temporal{}, "optuna": &optuna{}, "redis": &redis{}, "gitea": &gitea{cluster: c},
+	}
 	w := workloads[*workloadName]
 	if w == nil {
 		must(fmt.Errorf("-workload %q is not allowed: it must be one of %v", *workloadName, slices.Sorted(maps.Keys(workloads))))
@@ -95,7 +103,12 @@ func testFiles(c *cluster) {
 	t := filesTest{c, w}
 	c.hasFiles = true
 	c.serviceOf = t.commandOn
-	n := newNemesis(c, filesFaults(), w.callsMin())
+	faults := filesFaults()
+	if tcp, isTCP := w.(tcpWorkload); isTCP {
+		c.listenersOf = tcp.listeners
+		faults = append(faults, fault{"drain", noHost, (*nemesis).drainPrimary})
+	}
+	n := newNemesis(c, faults, w.callsMin())
 	n.subject = t
 	if *names == "" {
 		// A short run does not get through all faults.
@@ -115,15 +128,26 @@ func testFiles(c *cluster) {
 	conclude(fmt.Sprintf("%s, seed %d, %v, %.0f s", *workloadName, *seed, n.exercised, now().Seconds()), found)
 }
 
-func (t filesTest) commandOn(node string) (command, flags []string) {
-	directory := "{dir}"
+// programDirectory is where a node's program keeps its files.
+func (c *cluster) programDirectory(node string) string {
 	if *isUnreplicated {
-		directory = t.Path(node + ".local")
+		return c.Path(node + ".local")
+	}
+	return "{dir}"
+}
+
+func (t filesTest) commandOn(node string) (command, flags []string) {
+	directory := t.programDirectory(node)
+	if *isUnreplicated {
 		must(os.MkdirAll(directory, 0o700))
 		// Like a program that ignores its setting. Sidecars demand the placeholder.
 		command = []string{"env", "IGNORED={dir}"}
 	}
-	return append(command, t.workload.command(directory)...), []string{"--files"}
+	flags = []string{"--files"}
+	if tcp, isTCP := t.workload.(tcpWorkload); isTCP {
+		flags = append(flags, tcp.sidecarFlags()...)
+	}
+	return append(command, t.workload.command(directory)...), flags
 }
 
 // primary returns the node with the youngest program. Asking a supervisor could take as long as a fault lasts.

@@ -15,7 +15,7 @@ import (
 
 var (
 	// essential faults come first.
-	essential = []string{"kill-sidecar", "kill-program", "freeze-node", "split-site", "switchover", "empty-disk", "power-cut-all"}
+	essential = []string{"kill-sidecar", "kill-program", "freeze-node", "split-site", "switchover", "empty-disk", "power-cut-all", "drain"}
 	// These need the service of service.go, or its clients.
 	needingReexecution = []string{
 		"kill-service", "stop-service", "freeze-service", "ambiguous-status", "ignore-imports", "fail-digests", "clone-node", "reuse-request-id",
@@ -70,7 +70,7 @@ func (c *cluster) processesOn(host string) (ids []int) {
 func (c *cluster) programsOn(node string) []int {
 	return slices.DeleteFunc(c.processesOn(node), func(id int) bool {
 		name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", id))
-		return !slices.Contains([]string{"etcd", "histories", "temporal", "python3"}, strings.TrimSpace(string(name)))
+		return !slices.Contains([]string{"etcd", "histories", "temporal", "python3", "redis-server", "gitea"}, strings.TrimSpace(string(name)))
 	})
 }
 

@@ -35,10 +35,14 @@ func (s Sidecar) Words(program ...string) []string {
 // A Node is an entry of the virtual storage. Its token can be empty.
 type Node struct{ Name, Address, Token string }
 
+// A Listener takes TCP connections for the program's {port}, or for the one that Port names.
+type Listener struct{ Listen, Port string }
+
 // A Supervisor is the configuration of `quorate serve`, with a router and one virtual storage.
 type Supervisor struct {
 	Name, DatabaseURL, Router string
 	Nodes                     []Node
+	Listeners                 []Listener
 	// Further lines of TOML, with dotted keys: at the top level, and in the virtual storage.
 	Settings, StorageSettings []string
 }
@@ -55,6 +59,13 @@ func (s *Site) Configure(supervisor Supervisor) error {
 		lines = append(lines, "[[virtual_storage.node]]", fmt.Sprintf("storage = %q\naddress = %q", node.Name, "tcp://"+node.Address))
 		if node.Token != "" {
 			lines = append(lines, fmt.Sprintf("token = %q", node.Token))
+		}
+	}
+	for _, listener := range supervisor.Listeners {
+		// A rig's network has no other clients.
+		lines = append(lines, "[[router.tcp]]", fmt.Sprintf("listen = %q", listener.Listen), "program_authenticates = true")
+		if listener.Port != "" {
+			lines = append(lines, fmt.Sprintf("port = %q", listener.Port))
 		}
 	}
 	return os.WriteFile(s.Path(supervisor.Name+".toml"), []byte(strings.Join(lines, "\n")+"\n"), 0o600)
