@@ -4,12 +4,12 @@
 
 # What CI runs after `basic` and `build`. The first mostly wait, and the second only compute, so they run side by side.
 # Those that call cargo come first and last, when clippy does not hold its lock.
-ci_tests=(servers histories etcd nodes page mounts)
+ci_tests=(servers histories etcd redis nodes page mounts)
 ci_checks=(format style shared-build clippy rustdoc services)
 # What only scripts/verify runs, the longest last.
 verify_only=(
   public-api deny features searches clients conformance counters helm systemd kubernetes stopped-library fsx mmap temporal optuna
-  embedded libraries upgrade drills growth patroni etcd-benchmark sidecar-defects simulation-defects guards
+  gitea transfers embedded libraries upgrade drills growth patroni etcd-benchmark sidecar-defects simulation-defects guards
 )
 all_steps=(basic build "${ci_tests[@]}" "${ci_checks[@]}" "${verify_only[@]}")
 # Parts and groups of those.
@@ -32,7 +32,8 @@ view=(-p quorate-files --features mount-tests --lib --locked)
 disks=(-p quorate-sidecar --test disks --locked)
 
 mount_tools=(fusermount3 mkfs.ext4 python)
-server_tools=(postgres pgbouncer chromium shellcheck promtool procps git openssl strace systemd-analyze "${mount_tools[@]}")
+tcp_tools=(redis-server redis-cli mosquitto mosquitto_pub websocketd wsdump)
+server_tools=(postgres pgbouncer chromium shellcheck promtool procps git openssl strace systemd-analyze "${mount_tools[@]}" "${tcp_tools[@]}")
 history_tools=(go postgres ip nft mkfs.ext4)
 
 # Builds the binaries as the tests do, so that no dependency is built twice.
@@ -109,6 +110,7 @@ perform() {
     page) need "${server_tools[@]}" && cargo test "${servers[@]}" --no-fail-fast --tests -- page:: packaging:: ;;
     histories) need "${history_tools[@]}" && binaries && "$histories/test" "$program" ;;
     etcd) need "${history_tools[@]}" etcd && binaries && "$histories/files" "$program" etcd ;;
+    redis) need "${history_tools[@]}" redis-server && binaries && "$histories/files" "$program" redis ;;
     nodes) need go python ip && binaries && nodes/check "$target/debug" ;;
 
     format) need rustfmt && cargo fmt --all --check ;;
@@ -145,6 +147,8 @@ perform() {
     mmap | temporal | optuna)
       need "${history_tools[@]}" python temporal && binaries && SECONDS_OF_FAULTS=120 "$histories/files" "$program" "$1"
       ;;
+    gitea) need "${history_tools[@]}" gitea git ssh && binaries && SECONDS_OF_FAULTS=120 "$histories/files" "$program" gitea ;;
+    transfers) need "${mount_tools[@]}" && TEST_LENGTH=long cargo test "${servers[@]}" --test program large_transfers -- --nocapture ;;
     libraries) need "${history_tools[@]}" python node java && binaries && "$histories/libraries" "$program" ;;
     upgrade) need "${history_tools[@]}" git && binaries && "$histories/upgrade" "$program" ;;
     drills)

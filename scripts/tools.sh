@@ -4,7 +4,7 @@
 tools=${CARGO_TARGET_DIR:-target}/tools
 [[ $tools == /* ]] || tools=$PWD/$tools
 # Debian keeps pgbouncer, ip and nft in /usr/sbin, which is not in everybody's PATH.
-export PATH="$tools/go/bin:$tools/node/bin:$PATH:$tools:$tools/temporal/bin:$tools/fsx/bin:$tools/cargo-deny/bin:$HOME/.cargo/bin:/usr/sbin"
+export PATH="$tools/go/bin:$tools/node/bin:$PATH:$tools:$tools/temporal/bin:$tools/gitea/bin:$tools/fsx/bin:$tools/cargo-deny/bin:$HOME/.cargo/bin:/usr/sbin"
 
 is_installed() {
   case $1 in
@@ -59,6 +59,13 @@ install_tool() {
     nft) from_debian nftables ;;
     promtool) unpack promtool prometheus || unpack promtool promtool ;;
     etcd) unpack etcd etcd-server ;;
+    gitea) from_conda gitea gitea ;;
+    ssh) from_debian openssh-client ;;
+    redis-cli) from_debian redis-tools ;;
+    # One binary has both names. The package redis-server would only add the link, and start a service.
+    redis-server) from_debian redis-tools && ln -sf /usr/bin/redis-check-rdb "$tools/redis-server" ;;
+    mosquitto_pub) from_debian mosquitto-clients ;;
+    wsdump) from_debian python3-websocket ;;
     temporal) from_conda temporal temporalio-cli ;;
     cargo-deny) from_conda cargo-deny cargo-deny || cargo install cargo-deny --locked --debug --root "$tools/cargo-deny" ;;
     patroni) from_debian patroni python3-etcd ;;

@@ -75,8 +75,8 @@ impl RunningTool {
 pub fn start_tool(directory: &Path, path: String, command: Vec<OsString>) -> Result<RunningTool, ToolFailure> {
     let connect = || {
         let (address, owner) = locate(directory)?;
-        let socket =
-            UnixStream::connect_addr(&address).map_err(|_| io::Error::other("no sidecar with --files uses it"))?;
+        let socket = UnixStream::connect_addr(&address)
+            .map_err(|_| io::Error::other("no sidecar with --files uses it in this network namespace"))?;
         if !is_root_or(owner, &socket) {
             return Err(io::Error::other("the process that responds is neither its owner's nor root's"));
         }

@@ -11,11 +11,14 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::{sync::Semaphore, time::Instant};
 use utoipa::ToSchema;
 
 /// How long reports show a refusal, and the least time between two log lines about refusals.
 const REFUSAL_KEPT: Duration = Duration::from_secs(60);
+/// Maximum number of connections that are being opened. All clients return at once after a failover, and thousands of attempts would
+/// delay the primary's rounds until it gives up its program. The others wait without timers or lookups.
+const OPENING_MAX: usize = 64;
 
 /// A port whose TCP connections go to a program behind `quorate sidecar --files`: one `[[router.tcp]]` of the configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -83,6 +86,8 @@ pub(crate) struct Listener {
     pub(crate) path: RelativePath,
     /// For the clients' bytes.
     pub(crate) budget: Budget,
+    /// A connection has a permit until a sidecar has accepted it.
+    pub(crate) opening: Semaphore,
     address: String,
     meter: Meter,
     state: Mutex<State>,
@@ -104,8 +109,16 @@ impl Listener {
         meter: Meter,
     ) -> Self {
         let address = address.to_string();
-        let listener =
-            Self { options, virtual_storage, path, budget: Budget::default(), address, meter, state: Mutex::default() };
+        let listener = Self {
+            options,
+            virtual_storage,
+            path,
+            budget: Budget::default(),
+            opening: Semaphore::new(OPENING_MAX),
+            address,
+            meter,
+            state: Mutex::default(),
+        };
         listener.report(0);
         listener
     }

@@ -179,7 +179,7 @@ async fn handshake(socket: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Pi
 }
 
 /// The handshake of a TCP listener. It names no protocol, because only the program knows which ones it speaks.
-pub(super) async fn accept_tls(socket: &mut TcpStream, tls: TlsAcceptor) -> io::Result<TlsStream<&mut TcpStream>> {
+pub(super) async fn accept_tls<S: Io + Unpin>(socket: S, tls: TlsAcceptor) -> io::Result<TlsStream<S>> {
     let mut config = ServerConfig::clone(tls.config());
     config.alpn_protocols.clear();
     timeout(HANDSHAKE_MAX, TlsAcceptor::from(Arc::new(config)).accept(socket)).await?

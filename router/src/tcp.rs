@@ -8,20 +8,27 @@ use crate::{
     protocols::Protocols,
     read::Read,
 };
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use quorate::{
     rules::{election::Target, health::error_tracker::Traffic},
-    transport::grpc::tunnel::{self, LAST_BYTES_TIMEOUT, PORT_KEY, QUEUE_MAX, Side, Tunnel},
+    transport::grpc::tunnel::{self, Ending, LAST_BYTES_TIMEOUT, PORT_KEY, QUEUE_MAX, Side, Tunnel},
 };
-use std::{future::ready, io, net::SocketAddr, pin::pin, sync::Arc};
+use std::{
+    future::ready,
+    io,
+    net::SocketAddr,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{self, Context, Poll},
+};
 use tokio::{
-    io::AsyncReadExt as _,
+    io::{AsyncReadExt as _, AsyncWrite, Interest},
     net::{TcpListener, TcpStream},
     sync::mpsc,
     task::JoinSet,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tonic::{Code, Status, body::Body, codegen::Bytes};
 
@@ -63,15 +70,22 @@ impl Forwarder {
         if self.listener.options.proxy_protocol {
             header = proxy_header(socket.peer_addr()?, socket.local_addr()?);
         }
+        let (reader, writer) = socket.split();
+        let shared: &TcpStream = writer.as_ref();
+        let plain = tokio::io::join(reader, SharedWriter(shared));
         let client: Box<dyn Io + Unpin> = match &self.tls {
-            Some(tls) => Box::new(Box::pin(port::accept_tls(&mut socket, tls.settled())).await?),
-            None => Box::new(&mut socket),
+            Some(tls) => Box::new(Box::pin(port::accept_tls(plain, tls.settled())).await?),
+            None => Box::new(plain),
         };
 
         // Nothing is read from the client until a sidecar has accepted, so no retry can repeat a byte.
         let arrived = Instant::now();
         let (outgoing, messages) = mpsc::channel(QUEUE_MAX);
-        let opened = Box::pin(self.open(messages)).await;
+        let opened = tokio::select! {
+            biased;
+            failed = shared.ready(Interest::ERROR) => return failed.map(drop),
+            opened = Box::pin(self.open(messages)) => opened,
+        };
         self.protocols.calls.traffic.record(arrived, opened.as_ref().map_or_else(Status::code, |_| Code::Ok));
         let response = opened.inspect_err(|status| self.listener.record_refusal(status.message()));
         let Ok(response) = response else { return Ok(()) };
@@ -80,7 +94,11 @@ impl Forwarder {
         let (reader, writer) = tokio::io::split(client);
         let mut incoming = response.into_data_stream().scan((), |(), frame| ready(frame.ok())).fuse();
         let tunnel = Tunnel::new(Side::Client, outgoing, self.listener.budget.clone());
-        let ending = tunnel.carry(header.as_bytes().chain(reader), writer, &mut incoming).await;
+        let ending = tokio::select! {
+            ending = tunnel.carry(header.as_bytes().chain(reader), writer, &mut incoming) => ending,
+            // No read finds a reset or a failed keepalive after a half-close, or while the program does not read.
+            () = shared.ready(Interest::ERROR).then(|_| sleep(LAST_BYTES_TIMEOUT)) => Ending::Truncated,
+        };
         tunnel::close(socket, ending);
 
         // Dropping the response would cancel the call, with the client's last bytes in it.
@@ -91,6 +109,10 @@ impl Forwarder {
     /// Waits and retries as for any read. Returns the sidecar's messages.
     async fn open(&self, mut messages: mpsc::Receiver<Bytes>) -> Result<Body, Status> {
         let calls = &self.protocols.calls;
+        // The wait for a turn counts for `hold`, or the queue would last for many times as long without a primary.
+        let retries = Retries::new(calls.options.hold);
+        let _turn = self.listener.opening.acquire().await;
+
         let target = Target::Path(self.listener.virtual_storage.clone(), self.listener.path.clone());
         let mut call = calls.own_call(tunnel::METHOD, &target).ok_or_else(|| Status::internal("it has no path"))?;
         if let Some(name) = &self.listener.options.port {
@@ -99,12 +121,35 @@ impl Forwarder {
         let frames = stream::poll_fn(move |context| messages.poll_recv(context)).map(Frame::data).map(Ok::<_, Status>);
         call.body = ReplayBody::new(Body::new(StreamBody::new(frames)), calls.buffered.clone());
         call.progress = Progress::new(target, Traffic::Read);
-        call.retries = Retries::new(calls.options.hold);
+        call.retries = retries;
         call.is_for_program = true;
 
         let response = Read::new(Arc::clone(&self.protocols), call, false).respond().await;
         let response = response.break_value().ok_or_else(|| Status::internal("it was taken for a write"))?;
         Status::from_header_map(response.headers()).map_or(Ok(response.into_body()), Err)
+    }
+}
+
+/// Writes to a socket without an exclusive borrow, so that its errors can be awaited meanwhile.
+struct SharedWriter<'a>(&'a TcpStream);
+
+impl AsyncWrite for SharedWriter<'_> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        loop {
+            task::ready!(self.0.poll_write_ready(context))?;
+            match self.0.try_write(data) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                written => return Poll::Ready(written),
+            }
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(rustix::net::shutdown(self.0, rustix::net::Shutdown::Write)?))
     }
 }
 

@@ -81,7 +81,7 @@ const GENERAL: &[Key<Draft>] = &[
         ),
         "Selects the health and election rules, and the defaults of all other keys. `default` fits most clusters. `lan` \
          probes faster, for nodes on one fast network. `praefect` follows Praefect's rules exactly. The first start stores \
-         it in the database; it cannot be changed later.",
+         it in the database. Only `praefect` can be left later.",
     ),
     FileKey::new(
         "name",

@@ -90,9 +90,7 @@ impl Tunnels {
 
 async fn connect(run: &Run, name: Option<&str>) -> io::Result<TcpStream> {
     let address = name.map_or(Some(&run.addresses.main), |name| run.addresses.named.get(name));
-    let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.ok_or(io::ErrorKind::NotFound)?)).await??;
-    tunnel::prepare(&socket)?;
-    Ok(socket)
+    timeout(CONNECT_TIMEOUT, tunnel::connect(*address.ok_or(io::ErrorKind::NotFound)?)).await?
 }
 
 /// A task of its own, so that the program gets further requests while its responses wait at the gate.

@@ -23,6 +23,8 @@ use tower::{BoxError, ServiceExt as _};
 /// These pauses are a part of each failover.
 const START_RETRY: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(10));
 const INTERVAL: Duration = Duration::from_secs(1);
+/// A command that fails later than this may have run into a timeout of its own.
+const PROMPT: Duration = Duration::from_millis(900);
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
 const NOT_SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 2];
 const RESPONSE_MAX: usize = 64 << 10;
@@ -34,7 +36,10 @@ pub(super) enum Probe {
         address: SocketAddr,
         path: String,
     },
-    Command(ProbeCommand),
+    Command {
+        address: SocketAddr,
+        command: ProbeCommand,
+    },
     /// The program is taken to serve once its port is open.
     None,
 }
@@ -51,7 +56,9 @@ impl Probe {
     pub(super) fn of(run: &Run, options: &Options) -> Self {
         match &options.ready {
             Some(Ready::Http(path)) => Self::Http { address: run.addresses.main, path: path.clone() },
-            Some(Ready::Command(_)) => Self::Command(ProbeCommand::new(options, &run.addresses)),
+            Some(Ready::Command(_)) => {
+                Self::Command { address: run.addresses.main, command: ProbeCommand::new(options, &run.addresses) }
+            }
             None if options.is_tcp => Self::None,
             None => Self::Grpc(run.service.clone()),
         }
@@ -62,7 +69,7 @@ impl Probe {
         match self {
             Self::Grpc(_) => "it does not respond to gRPC without TLS on {listen}; other protocols need --tcp",
             Self::Http { .. } => "it does not respond to HTTP without TLS on {listen}",
-            Self::Command(_) | Self::None => "--ready has not ended",
+            Self::Command { .. } | Self::None => "--ready has not ended",
         }
         .to_owned()
     }
@@ -79,11 +86,7 @@ impl Probe {
                 Ok(status) => Health::NotServing(format!("it responds to the path of --ready with {status}")),
                 Err(_) => Health::Silent(self.silence()),
             },
-            Self::Command(command) => match command.run().await {
-                Ok(status) if status.success() => Health::Serving,
-                Ok(status) => Health::Silent(format!("--ready has ended with {status}")),
-                Err(error) => Health::Silent(format!("--ready cannot be started: {error}")),
-            },
+            Self::Command { address, command } => run_command(command, *address).await,
             Self::None => Health::Serving,
         }
     }
@@ -137,6 +140,18 @@ async fn is_serving(service: Service) -> Result<bool, BoxError> {
     let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers));
     let is_unavailable = status.map_or(head.status.is_server_error(), |status| status.code() == Code::Unavailable);
     Ok(!is_unavailable && body.to_bytes() != NOT_SERVING)
+}
+
+async fn run_command(command: &ProbeCommand, address: SocketAddr) -> Health {
+    let began = Instant::now();
+    let why = match command.run().await {
+        Ok(status) if status.success() => return Health::Serving,
+        Ok(status) => format!("--ready has ended with {status}"),
+        Err(error) => format!("--ready cannot be started: {error}"),
+    };
+    // A server that is full refuses the probe at once. A restart would only reset the clients that it has.
+    let has_refused = began.elapsed() < PROMPT && TcpStream::connect(address).await.is_ok();
+    if has_refused { Health::NotServing(why) } else { Health::Silent(why) }
 }
 
 async fn http_status(address: SocketAddr, path: &str) -> Result<u16, BoxError> {

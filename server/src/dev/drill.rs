@@ -106,6 +106,9 @@ impl Drill {
 
         // A program that is down fails each check, too.
         self.try_commands().await.map_err(|why| format!("the keys cannot be checked: {why}"))?;
+        if shell(&self.check, example).await.is_ok() {
+            return Err(format!("--check is not reliable: it has failed twice for {example}, and then found it").into());
+        }
         let or_more = if lost.len() == LOST_MAX { " or more" } else { "" };
         say(&format!("Acknowledged writes were lost: {}{or_more}, such as {example}.", lost.len()));
         say(

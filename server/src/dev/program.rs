@@ -28,17 +28,19 @@ pub(super) async fn start(cluster: &Cluster, limit: Duration) -> Result<(), Fail
 pub(super) async fn until_serving(cluster: &Cluster, failed: Option<&str>, limit: Duration) -> Result<String, Failure> {
     let outcome = until(limit, "waiting for the program's start", async || {
         let nodes: Answer<Vec<FullNode>> = decode(&cluster.client.get("nodes").await?)?;
-        let mut failure = None;
+        let mut failures = Vec::new();
         for FullNode { node, programs, .. } in nodes.data {
             if node.verdict != Verdict::Healthy || failed == Some(&node.storage) {
                 continue;
             }
             match programs.into_iter().flat_map(|programs| programs.runs).find(|run| run.path == DEFAULT_PATH) {
                 Some(run) if run.state == "running" => return Ok(Ok(node.storage)),
-                Some(run) => failure = failure.or(run.failure.map(|cause| (node.storage, cause))),
-                None => {}
+                run => failures.push(run.and_then(|run| run.failure).map(|cause| (node.storage, cause))),
             }
         }
+        // In a failover, one node may still report an earlier failure while another starts the program.
+        let may_start = failed.is_some() && failures.contains(&None);
+        let failure = failures.into_iter().flatten().next().filter(|_| !may_start);
         failure.map(Err).ok_or_else(|| format!("it is not running, see `quorate explain {DEFAULT_PATH}`").into())
     });
     outcome.await?.map_err(|(name, cause)| {

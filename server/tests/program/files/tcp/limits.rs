@@ -1,10 +1,10 @@
 //! No client harms another, or the processes between them.
 
-use super::{Files, MAIN};
-use quorate_test_rig::{binary, child_command, http, until};
+use super::{Files, MAIN, NODES};
+use quorate_test_rig::{binary, child_command, http, until, until_value};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
-    env,
+    env, fs,
     io::{self, Read as _, Write as _},
     net::Shutdown,
     thread,
@@ -14,6 +14,30 @@ fn peak_mebibytes(files: &Files, process: &str) -> u64 {
     let status = files.site.proc_file(process, "status");
     let line = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
+}
+
+/// What the kernel keeps for the peers of this local port.
+fn unsent_bytes(port: u16) -> u64 {
+    let table = fs::read_to_string("/proc/net/tcp").unwrap();
+    let rows = table.lines().map(|line| Vec::from_iter(line.split_whitespace()));
+    let own = rows.filter(|fields| fields[1].ends_with(&format!(":{port:04X}")));
+    own.map(|fields| u64::from_str_radix(&fields[4][..8], 16).unwrap()).sum()
+}
+
+#[test]
+fn a_storm_of_connections_waits_in_its_listener_and_all_are_served() {
+    let mut files = Files::with_listeners(&["--tcp"], &[(MAIN, "")]);
+    let configuration = fs::read_to_string(files.site.file("s1")).unwrap();
+    fs::write(files.site.file("s1"), configuration.replace("[router]", "[router]\nhold = '5m'")).unwrap();
+    files = files.started();
+    assert_eq!(files.ask("port"), "main");
+    NODES.into_iter().for_each(|node| files.kill(node));
+
+    let waiting: Vec<_> = (0..300).map(|_| files.connect(MAIN, "port\n").unwrap()).collect();
+    let status = || files.site.ask("s1", "status").1;
+    until_value("a few try", status, |said| said.contains("has 300 of") && said.contains(" 64 calls wait"));
+    NODES.into_iter().for_each(|node| files.sidecar(node));
+    assert!(waiting.into_iter().all(|socket| io::read_to_string(socket).unwrap() == "main"));
 }
 
 #[test]
@@ -51,6 +75,7 @@ fn idle_connections_stalled_readers_and_large_transfers_harm_no_other_client() {
     idle.iter_mut().for_each(|socket| socket.read_exact(&mut [0]).unwrap());
     let peaks = ["s1", primary].map(|process| peak_mebibytes(&files, process));
     assert!(peaks.iter().all(|peak| *peak < 600), "{peaks:?} MiB");
+    assert!(unsent_bytes(files.site.address(MAIN).port()) < 100 * (256 << 10));
     println!("peak MiB of the router and the primary: {peaks:?}");
 
     drop((idle, stalled));

@@ -73,6 +73,10 @@ impl Files {
     }
 }
 
+fn reset(socket: TcpStream) {
+    rustix::net::sockopt::set_socket_linger(socket, Some(Duration::ZERO)).unwrap();
+}
+
 #[track_caller]
 fn assert_reset(mut socket: TcpStream) {
     assert_eq!(socket.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
@@ -117,9 +121,31 @@ fn a_half_close_and_a_reset_of_the_client_reach_the_program_as_such() {
     socket.shutdown(Shutdown::Write).unwrap();
     assert_eq!(io::read_to_string(socket).unwrap(), "5000000");
 
-    let socket = files.connect(MAIN, "count\nhalf").unwrap();
-    rustix::net::sockopt::set_socket_linger(socket, Some(Duration::ZERO)).unwrap();
+    reset(files.echoing());
     until("the program sees a reset", || files.ask("journal") == "reset");
+}
+
+#[test]
+fn the_connection_of_a_client_that_has_gone_ends_although_the_program_is_silent() {
+    let files = Files::tcp(&[]);
+    let socket = files.connect(MAIN, "append-silently a\n").unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    until("the request is applied", || files.ask("journal") == "a");
+    files.site.until_says("s1", "status", "has 1 of");
+    reset(socket);
+    files.site.until_says("s1", "status", "has 0 of");
+}
+
+#[test]
+fn a_probe_command_that_fails_at_once_restarts_nothing_and_one_that_hangs_does() {
+    let probe = "--ready=sh -c '[ ! -e hangs ] || sleep 60; [ ! -e full ] || ! printf . >>full' {port}";
+    let files = Files::tcp(&[probe, "--hang-timeout=2s"]);
+    let mut open = files.echoing();
+    fs::write(files.site.path("full"), "").unwrap();
+    until("many probes have failed", || fs::read(files.site.path("full")).unwrap().len() > 12);
+    open.write_all(b"x").and_then(|()| open.read_exact(&mut [0])).unwrap();
+    fs::write(files.site.path("hangs"), "").unwrap();
+    assert_reset(open);
 }
 
 #[test]
@@ -184,11 +210,13 @@ fn connections_wait_for_the_probe_and_do_not_hide_a_hung_program() {
     let marker = files.site.path("not-ready");
     fs::write(&marker, "").unwrap();
     let files = files.started();
+    reset(files.connect(MAIN, "append abandoned\n").unwrap());
     let waiting = files.connect(MAIN, "port\n").unwrap();
     until("the program is probed again", || fs::read(&marker).unwrap().len() > 3);
     assert!(NODES.iter().all(|node| !files.log(node).contains("the program serves")));
     fs::remove_file(marker).unwrap();
     assert_eq!(io::read_to_string(waiting).unwrap(), "main");
+    assert_eq!(files.ask("journal"), "");
 
     let primary = files.primary();
     kill_process(files.programs(primary)[0], Signal::STOP).unwrap();

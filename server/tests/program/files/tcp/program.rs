@@ -44,11 +44,8 @@ async fn serve(mut socket: TcpStream, port: &str) -> io::Result<()> {
         ("append-silently", text) => append(text).map(|()| std::future::pending())?.await,
         ("journal", _) => fs::read_to_string(&journal).unwrap_or_default(),
         ("port", _) => port.to_owned(),
-        ("echo", _) => return io::copy(&mut reader, &mut writer).await.map(drop),
-        ("count", _) => match io::copy(&mut reader, &mut io::sink()).await {
-            Ok(bytes) => bytes.to_string(),
-            Err(_) => return append("reset"),
-        },
+        ("echo", _) => return io::copy(&mut reader, &mut writer).await.map(drop).or_else(|_| append("reset")),
+        ("count", _) => io::copy(&mut reader, &mut io::sink()).await?.to_string(),
         ("mebibytes", count) => {
             static MEBIBYTE: [u8; 1 << 20] = [0; 1 << 20];
             for _ in 0..count.parse().unwrap() {
