@@ -14,12 +14,23 @@ router:
   # Required: either a Secret with the `tls.crt` and `tls.key` that clients see, or `plaintext: true`.
   tlsSecret: ""
   plaintext: false
+  # With `tlsSecret`: an optional Secret with `ca.crt`. gRPC clients, and those of listeners with `tls`, then need a certificate of that CA.
+  clientCaSecret: ""
   # The keys `path_key`, `default_path`, `create`, `reads` and `writes` of [router].
   pathKey: quorate-path
   defaultPath: ""
   create: false
   reads: []
   writes: []
+  # With `nodes.files`: TCP listeners. Each needs `tls` and `clientCaSecret`, or `programAuthenticates`.
+  tcp: []
+  # - port: 22                     # required: the port of the Service and of the routers
+  #   programPort: ssh             # for {port:ssh}. Default: {port}, which then takes no gRPC calls
+  #   path: main                   # the repository. Default: `defaultPath`
+  #   tls: false                   # routers terminate TLS, with `tlsSecret`
+  #   programAuthenticates: true   # the program demands credentials, also from 127.0.0.1. Default: false
+  #   proxyProtocol: false         # the program expects a PROXY header
+  #   connections: 10000           # the limit for each router
 
 # Each supervisor runs a router.
 supervisors:
@@ -43,6 +54,8 @@ nodes:
   files: false
   # With `files`: a device plugin's resource for /dev/fuse, as in example.com/fuse. The container then has SYS_ADMIN instead of being privileged.
   fuseResource: ""
+  # With `files`: the sidecar's probe of the program, an HTTP path or a command with {port}. Without gRPC, only this detects a hang.
+  ready: ""
   # With `files`: how long a changed program may take to serve. Otherwise its repository moves back, and the update stops.
   trialSeconds: 60
   # Without `files`: the service's version, within which replicas are compared. Default: `image`.

@@ -35,15 +35,16 @@ def say(text):
     print(f"{time.monotonic() - BEGAN:3.0f} s  {text}", flush=True)
 
 
-def template(*values, check=True):
+def template(*values, example="notes.yaml", check=True):
     env = json.dumps([{"name": f"QUORATE_{key}", "value": value} for key, value in ENVIRONMENT.items()])
     values = (f"supervisors.env={env}", "nodes.drainSeconds=5", f"settleSeconds={SETTLE}", *values)
     flags = [f"--set-json={value}" if value.endswith("]") else f"--set={value}" for value in values]
-    return run("helm", "template", "notes", "quorate", "-n", "shop", "-f", "notes.yaml", *flags, cwd=HELM, check=check)
+    return run("helm", "template", "notes", "quorate", "-n", "shop", "-f", example, *flags, cwd=HELM, check=check)
 
 
-def render(*values):
-    return {(o["kind"], o["metadata"]["name"]): o for o in yaml.safe_load_all(template(*values).stdout) if o}
+def render(*values, example="notes.yaml"):
+    text = template(*values, example=example).stdout
+    return {(o["kind"], o["metadata"]["name"]): o for o in yaml.safe_load_all(text) if o}
 
 
 class Cluster:
@@ -157,12 +158,38 @@ def bad_values():
         "nodes.address=tcp://0.0.0.0:1",
         "nodes.fuseResource=example.com/fuse",
         "router.plaintext=false",
+        "router.clientCaSecret=clients",
+        "router.tcp[0].port=6379",
+        "nodes.ready=/healthz",
         "backups.keep=0",
         "backups.schedule=daily",
     ]:
         result = template(value, check=False)
-        assert result.returncode and re.split("[.=]", value)[1] in result.stdout, f"{value}: {result.stdout}"
+        assert result.returncode and re.split(r"[.=\[]", value)[1] in result.stdout, f"{value}: {result.stdout}"
     say("bad values are rejected by name")
+
+
+def listeners(*tables: dict) -> str:
+    return f"router.tcp={json.dumps(tables)}"
+
+
+def bad_listeners() -> None:
+    good = {"port": 6379, "tls": True}
+    for value, error in [
+        (listeners({"port": 6379}), "would admit every client"),
+        ("router.clientCaSecret=", "would admit every client"),
+        ("router.clientCaSecret=,router.tlsSecret=,router.plaintext=true", "tls needs router.tlsSecret"),
+        ("router.defaultPath=", "names no repository"),
+        (listeners(good, good), "already used by router.tcp[0]"),
+        (listeners(good | {"port": 8470}), "already used by the API"),
+        (listeners(good | {"port": 65536}), "port"),
+        (listeners(good | {"programPort": "ssh"}), "needs {port:ssh}"),
+        (listeners(good | {"programAuthenticates": "false"}), "programAuthenticates"),
+        ("nodes.ready=redis-cli ping", "nodes.ready must be"),
+    ]:
+        result = template(value, example="redis.yaml", check=False)
+        assert result.returncode and error in result.stdout, f"{value}: {result.stdout}"
+    say("unsafe and conflicting listeners are rejected")
 
 
 def script_fits_former_pods():
@@ -322,6 +349,56 @@ def files(cluster: Cluster) -> None:
     say("with nodes.files, a write outlives its primary's pod")
 
 
+def redis(cluster: Cluster) -> None:
+    """Runs redis.yaml. The test's one certificate also serves routers and clients."""
+    cluster.secrets["redis-tls"] = cluster.secrets["quorate-tls"]
+    cluster.secrets["redis-clients"] = {"ca.crt": cluster.certificate}
+    objects = render("nodes.fuseResource=example.com/fuse", example="redis.yaml")
+    start_pods(cluster, objects)
+    cluster.quorate("repo add main --yes --reason test")
+    assert "--ready=redis-cli -e -p {port} ping" in cluster.nodes[0].container["args"]
+    [target] = [p["targetPort"] for p in objects["Service", "notes-router"]["spec"]["ports"] if p["port"] == 6379]
+
+    def redis_cli(router: Pod, *words: str) -> str:
+        flags = ["-h", router.address, "-p", str(router.port(target)), "--tls", "--cacert", "tls.crt"]
+        return run("redis-cli", *flags, *words, cwd=cluster.root, check=False).stdout.strip()
+
+    identity = ["--cert", "tls.crt", "--key", "tls.key"]
+    response = redis_cli(cluster.supervisors[0], *identity, "set", "key", "kept")
+    assert response == "OK", response
+    assert redis_cli(cluster.supervisors[0], "set", "key", "anonymous") != "OK", "a client needs no certificate"
+
+    [primary] = [pod for pod in cluster.nodes if pod.name == cluster.quorate("primary main").split()[0]]
+    primary.process.kill()
+    primary.process.wait()
+    response = redis_cli(cluster.supervisors[1], *identity, "get", "key")
+    assert response == "kept", response
+    say("Redis serves clients with certificates, and a write outlives its killed pod")
+
+
+def named_and_low_ports(cluster: Cluster) -> None:
+    """Checks the configuration on the volumes of a running supervisor, and starts nothing."""
+    ssh = {"programPort": "ssh", "path": "git", "programAuthenticates": True, "proxyProtocol": True, "connections": 50}
+    command = 'nodes.command=["server", "{dir}", "{listen}", "{port:ssh}"]'
+    objects = render(listeners(ssh | {"port": 22}, ssh | {"port": 2222}), command, example="redis.yaml")
+    [node] = objects["StatefulSet", "notes-node"]["spec"]["template"]["spec"]["containers"]
+    assert node["args"].count("--expose=ssh") == 1 and "--tcp" not in node["args"], node["args"]
+
+    pod = cluster.supervisors[0]
+    context = objects["StatefulSet", "notes-supervisor"]["spec"]["template"]["spec"]["securityContext"]
+    assert context["sysctls"] == [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]
+    assert "sysctls" not in pod.spec["securityContext"]
+
+    # The addresses stay, because listeners beyond loopback have stricter rules.
+    config = cluster.root / "unbound.toml"
+    for rendered in (pod.objects, objects):
+        text = rendered["ConfigMap", "notes-config"]["data"]["quorate.toml"]
+        config.write_text("0.0.0.0".join(map(pod.local, text.split("0.0.0.0"))))
+        run(cluster.binary, "config", "check", config, env=pod.env)
+    assert {'port = "ssh"', 'path = "git"', "proxy_protocol = true", "connections = 50"} <= set(text.splitlines())
+    say("listeners with named and low ports give a valid configuration")
+
+
 def systemd_unit(cluster: Cluster, unit: str, **variables: str) -> None:
     """Runs ExecStart with the example's environment file."""
 
@@ -365,6 +442,7 @@ def main():
     for stop in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(stop, signal.default_int_handler)
     bad_values()
+    bad_listeners()
     script_fits_former_pods()
     with new_cluster() as cluster:
         install(cluster)
@@ -385,6 +463,9 @@ def main():
         files(cluster)
         cluster.stop()
         systemd_unit(cluster, "files.conf", SERVICE_COMMAND="true {dir} {listen}")
+    with new_cluster() as cluster:
+        redis(cluster)
+        named_and_low_ports(cluster)
 
 
 if __name__ == "__main__":

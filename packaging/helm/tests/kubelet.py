@@ -13,7 +13,7 @@ TIMEOUT = 120
 NETWORK = f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}"
 HOSTS = [f"notes-{kind}-{i}" for kind in ("supervisor", "node") for i in range(4)]
 ADDRESSES = {name: f"{NETWORK}.{i}" for i, name in enumerate(HOSTS, 1)}
-PORTS = {2305: 27305, 8470: 27470, 8471: 27471, 8480: 27480}
+PORTS = {2305: 27305, 6379: 27379, 8470: 27470, 8471: 27471, 8480: 27480}
 CAPTURE = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
 
 
@@ -97,9 +97,12 @@ class Pod:
         self.started = time.monotonic()
         self.process = self.cluster.spawn(self.name, self.command(self.container), env=self.env)
 
+    def port(self, name):
+        [number] = [p["containerPort"] for p in self.container["ports"] if p["name"] == name]
+        return PORTS[number]
+
     def get(self, path, port, timeout):
-        [number] = [p["containerPort"] for p in self.container["ports"] if p["name"] == port]
-        connection = http.client.HTTPConnection(self.address, PORTS[number], timeout=timeout)
+        connection = http.client.HTTPConnection(self.address, self.port(port), timeout=timeout)
         try:
             connection.request("GET", path)
             return connection.getresponse().status == 200

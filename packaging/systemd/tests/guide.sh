@@ -11,12 +11,13 @@ export QUORATE_SERVER=https://10.0.0.1:8470,https://10.0.0.2:8470,https://10.0.0
 # It passes through the quoting of init and of systemd.
 # shellcheck disable=SC1003,SC2016
 odd_word='it'\''s "a" $HOME %n `b` \'
+ready='etcdctl --endpoints 127.0.0.1:{port} endpoint status'
 
 say() { printf 'ok   %s\n' "$*"; }
 cli() { quorate --ca quorate-cluster/ca.pem --token-file quorate-cluster/admin.token "$@"; }
 show_logs() {
   local machine
-  for machine in 1 2 3 4; do on $machine journalctl --lines 15 --no-pager --unit 'quorate*' || true; done
+  for machine in 1 2 3 4; do on $machine "journalctl --lines 15 --no-pager --unit 'quorate*'" || true; done
 }
 trap '[ $? -eq 0 ] || show_logs' EXIT
 
@@ -68,15 +69,29 @@ follow_guide() {
   for machine in 1 2 3; do install_machine $machine; done
   # shellcheck disable=SC2016 # The program's shell expands them.
   printed=$(quorate init --systemd --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --database postgres://quorate:secret@10.0.0.9/quorate \
-    --database-ca m9/root/etc/postgresql/15/main/tls.pem --files -- sh -c 'printf "word <%s>\n" "$0"; exec "$@"' "$odd_word" \
+    --database-ca m9/root/etc/postgresql/15/main/tls.pem --files --expose metrics=443 --ready "$ready" \
+    -- sh -c 'printf "word <%s>\n" "$0"; exec "$@"' "$odd_word" \
     etcd --data-dir '{dir}/etcd' --listen-client-urls 'http://{listen}' --advertise-client-urls 'http://{listen}' \
-    --listen-peer-urls 'http://127.0.0.1:{port:peer}' --heartbeat-interval 10 --election-timeout 50)
+    --listen-peer-urls 'http://127.0.0.1:{port:peer}' --listen-metrics-urls 'http://127.0.0.1:{port:metrics}' \
+    --heartbeat-interval 10 --election-timeout 50)
   run_printed "$printed"
   etcd_on 1 put key first >/dev/null
   await "the cluster is well" cli check
   for machine in 1 2 3; do on $machine journalctl --unit quorate-sidecar --output cat; done >sidecars.log
   grep -qF "word <$odd_word>" sidecars.log
   say "the commands of init start the units, and the program gets its words"
+}
+
+# The program serves, so the sidecar's probe has succeeded.
+tcp_listener() {
+  local files=quorate-cluster/client sidecar
+  sidecar=$(on 1 systemctl show --value --property MainPID quorate-sidecar)
+  on 1 "grep -qzxF -e '$ready' -e '--ready=$ready' /proc/$sidecar/cmdline"
+  [ "$(on 1 sysctl --values net.ipv4.ip_unprivileged_port_start)" -gt 443 ]
+  printf 'GET /health HTTP/1.0\r\n\r\n' | openssl s_client -quiet -verify_quiet -verify_return_error -connect 10.0.0.1:443 \
+    -servername router -CAfile $files/ca.pem -cert $files/tls.pem -key $files/tls.key >health
+  grep -qF '"health":"true"' health
+  say "a TCP listener serves on port 443, and --ready has a command with spaces"
 }
 
 reload() {
@@ -160,6 +175,7 @@ add_host() {
 create_network
 start_database
 follow_guide
+tcp_listener
 reload
 renew
 for machine in 1 2 3 9; do silence $machine; done

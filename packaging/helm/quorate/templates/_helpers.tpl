@@ -30,6 +30,10 @@ securityContext:
   fsGroup: {{ int .user }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+  {{- if .hasLowPorts }}
+  # Kubernetes gives NET_BIND_SERVICE only to root. Every Pod Security level allows this sysctl.
+  sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: "0"}]
+  {{- end }}
 {{- if .all.antiAffinity }}
 affinity:
   podAntiAffinity:
@@ -76,6 +80,10 @@ plaintext = true
 tls_certificate = "/etc/quorate/router/tls.crt"
 tls_key = "/etc/quorate/router/tls.key"
 {{- end }}
+{{- if .clientCaSecret }}
+{{- if not .tlsSecret }}{{ fail "router.clientCaSecret needs router.tlsSecret" }}{{ end }}
+tls_client_ca = "/etc/quorate/clients/ca.crt"
+{{- end }}
 path_key = {{ toJson .pathKey }}
 {{- with .defaultPath }}
 default_path = {{ toJson . }}
@@ -84,6 +92,7 @@ create = {{ .create }}
 reads = {{ toJson .reads }}
 writes = {{ toJson .writes }}
 {{- end }}
+{{- include "quorate.listenerTables" . }}
 
 [[virtual_storage]]
 name = "default"

@@ -7,6 +7,17 @@
 {{- if not $nodes.files }}{{ fail "nodes.fuseResource needs nodes.files=true" }}{{ end }}
 {{- $resources = merge $resources (dict "limits" (dict . 1)) }}
 {{- end }}
+{{- $programFlags := list }}
+{{- range .Values.router.tcp }}
+{{- $programFlags = append $programFlags (empty .programPort | ternary "--tcp" (print "--expose=" .programPort)) }}
+{{- end }}
+{{- with $nodes.ready }}
+{{- if not $nodes.files }}{{ fail "nodes.ready needs nodes.files=true" }}{{ end }}
+{{- if not (regexMatch `^/\S*$|\{(listen|port|port:.+)\}` .) }}
+{{- fail "nodes.ready must be an HTTP path such as /healthz, or a command with {listen}, {port} or {port:NAME}" }}
+{{- end }}
+{{- $programFlags = append $programFlags (print "--ready=" .) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -48,6 +59,9 @@ spec:
             - --data=/data/quorate
             {{- if $nodes.files }}
             - --files
+            {{- range $programFlags | uniq | sortAlpha }}
+            - {{ toJson . }}
+            {{- end }}
             - --user={{ int $nodes.user }}:{{ int $nodes.user }}
             # The fingerprint of the command and its executable lacks these.
             - --service-version={{ toJson (list $nodes.image $nodes.env) | sha256sum }}

@@ -37,6 +37,9 @@ spec:
   selector: { {{ $labels }}, app.kubernetes.io/component: supervisor }
   ports:
     - {name: router, port: 8480, targetPort: router}
+    {{- range .Values.router.tcp }}
+    - {name: tcp-{{ int .port }}, port: {{ int .port }}, targetPort: tcp-{{ int .port }}}
+    {{- end }}
 {{- range list "supervisor" "node" }}
 ---
 apiVersion: policy/v1

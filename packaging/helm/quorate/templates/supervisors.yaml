@@ -1,4 +1,8 @@
 {{- $labels := printf "{%s, app.kubernetes.io/component: supervisor}" (include "quorate.labels" .) }}
+{{- $hasLowPorts := false }}
+{{- range .Values.router.tcp }}
+{{- if lt (int .port) 1024 }}{{ $hasLowPorts = true }}{{ end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,7 +22,7 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "8471"
     spec:
-      {{- include "quorate.pod" (dict "all" .Values "own" .Values.supervisors "labels" $labels "user" 10001) | nindent 6 }}
+      {{- include "quorate.pod" (dict "all" .Values "own" .Values.supervisors "labels" $labels "user" 10001 "hasLowPorts" $hasLowPorts) | nindent 6 }}
       # Longer than preStop and `graceful_stop_timeout`.
       terminationGracePeriodSeconds: 90
       containers:
@@ -37,6 +41,9 @@ spec:
             - {name: api, containerPort: 8470}
             - {name: probes, containerPort: 8471}
             - {name: router, containerPort: 8480}
+            {{- range .Values.router.tcp }}
+            - {name: tcp-{{ int .port }}, containerPort: {{ int .port }}}
+            {{- end }}
           # /readyz only gates the start: in a database outage it fails on all routers, although they still serve.
           startupProbe:
             httpGet: {path: /readyz, port: probes}
@@ -67,6 +74,9 @@ spec:
             {{- if .Values.router.tlsSecret }}
             - {name: router, mountPath: /etc/quorate/router}
             {{- end }}
+            {{- if .Values.router.clientCaSecret }}
+            - {name: clients, mountPath: /etc/quorate/clients}
+            {{- end }}
       volumes:
         - {name: run, emptyDir: {}}
         - {name: config, configMap: {name: {{ .Release.Name }}-config}}
@@ -74,4 +84,8 @@ spec:
         - {name: database, secret: {secretName: {{ quote .Values.databaseSecret }}, defaultMode: 0440}}
         {{- with .Values.router.tlsSecret }}
         - {name: router, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+        {{- with .Values.router.clientCaSecret }}
+        # The Secret may also hold the CA's key.
+        - {name: clients, secret: {secretName: {{ quote . }}, defaultMode: 0440, items: [{key: ca.crt, path: ca.crt}]}}
         {{- end }}

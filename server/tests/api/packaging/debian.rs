@@ -51,6 +51,7 @@ fn the_package_has_its_files_with_safe_permissions() {
         ("-rw-r--r--", "usr/lib/systemd/system/quorate-backup.service"),
         ("-rw-r--r--", "usr/lib/systemd/system/quorate-backup.timer"),
         ("-rw-r--r--", "usr/share/quorate/files.conf"),
+        ("-rw-r--r--", "usr/share/quorate/low-ports.conf"),
         ("-rw-r--r--", "usr/share/quorate/sidecar.env"),
         ("-rw-r--r--", "usr/lib/sysusers.d/quorate.conf"),
         ("drwxr-x---", "etc/quorate/"),

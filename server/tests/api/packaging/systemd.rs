@@ -73,6 +73,12 @@ fn systemd_accepts_the_drop_in_for_files_and_allows_the_keepers_system_calls() {
     }
 }
 
+#[test]
+fn systemd_accepts_the_drop_in_for_low_ports() {
+    let unit = read(UNIT) + &read("packaging/systemd/low-ports.conf");
+    assert_eq!(complaints(&unit), [""; 0]);
+}
+
 /// System calls of `quorate serve` with SQLite, its API and a reload, as `strace -f` printed them.
 const CALLS: &str = "accept4 access arch_prctl bind brk clock_nanosleep clone3 close connect epoll_create1 epoll_ctl \
     epoll_wait eventfd2 execve exit exit_group faccessat2 fcntl fsync ftruncate futex geteuid getpeername getpid \
