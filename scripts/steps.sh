@@ -129,7 +129,7 @@ perform() {
     features) check_features ;;
     clients | conformance) need go python && binaries && "server/tests/$1/test" "$program" ;;
     counters) need node && binaries && examples/counters/test "$program" ;;
-    helm) need python postgres openssl && binaries && packaging/helm/test "$program" ;;
+    helm) need python postgres openssl redis-server redis-cli && binaries && packaging/helm/test "$program" ;;
     systemd) need mmdebstrap ip rsync openssl procps && optimized_binary && packaging/systemd/test "$optimized" ;;
     kubernetes) need mmdebstrap ip openssl procps && optimized_binary && packaging/helm/test-kubernetes "$optimized" ;;
     services) need go python node java && "$histories/services/build" ;;
