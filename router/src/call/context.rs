@@ -27,7 +27,7 @@ use quorate::{
     actors::NodeHandle,
     rules::{election::Target, health::error_tracker::Traffic},
     telemetry::Meter,
-    transport::grpc::{NodeChannel, metadata_budget, never_arrived, span::Span},
+    transport::grpc::{NodeChannel, metadata_budget, never_arrived, span::Span, tunnel},
 };
 use std::{future::poll_fn, ops::Deref, sync::Arc, time::Duration};
 use tokio::{
@@ -192,6 +192,7 @@ impl Calls {
             _ if size > SHARED_METADATA_MAX => Lane::Alone,
             (true, false) => Lane::Reads,
             (true, true) => Lane::Writes,
+            (false, _) if head.uri.path() == tunnel::METHOD => Lane::Tunnels,
             (false, _) => Lane::Long,
         };
         if lane == Lane::Writes

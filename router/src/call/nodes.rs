@@ -42,6 +42,8 @@ pub(crate) enum Lane {
     Long,
     /// Calls with much metadata, each on a connection of its own: beyond their limit some servers close the connection.
     Alone,
+    /// TCP connections. Both ends take each message at once, so they can share a connection, where their messages share packets.
+    Tunnels,
 }
 
 /// Size of metadata that all common servers either accept, or refuse without harm to other calls.
@@ -64,7 +66,7 @@ pub(crate) struct Nodes {
 struct Node {
     address: NodeAddress,
     token: Option<Secret>,
-    lanes: [Vec<Pooled>; 4],
+    lanes: [Vec<Pooled>; 5],
     /// When a retried call was last allowed to connect at once.
     hurried: Instant,
     /// Counts failed calls for the supervisor, which may vote the node down.

@@ -63,7 +63,7 @@ fn difference(node: &NodeId, programs: &Programs, sidecars: &Sidecars) -> Option
         node.storage,
         name(installed),
         name(served),
-        if has_served { "It has served there before." } else { "It was not tried since it was installed." }
+        if has_served { "It has served there before." } else { "It has not served there since it was installed." }
     );
     let next = format!("quorate trial {}", quoted(node.storage.as_str()));
     Some(problem(if has_served { Level::Ok } else { Level::Warning }, text, next))

@@ -26,7 +26,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf},
-    sync::{Notify, mpsc},
+    sync::mpsc,
     time::{sleep, timeout},
 };
 use tonic::codegen::Bytes;
@@ -72,10 +72,6 @@ pub struct Tunnel<'a> {
     side: Side<'a>,
     outgoing: mpsc::Sender<Bytes>,
     state: Mutex<State>,
-    /// Signals a change of `inbox` or `inbox_end`.
-    received: Notify,
-    /// Signals room in `window`.
-    acknowledged: Notify,
 }
 
 struct State {
@@ -104,7 +100,7 @@ impl<'a> Tunnel<'a> {
             awaits_response: false,
             was_active: false,
         };
-        Self { side, outgoing, state: Mutex::new(state), received: Notify::new(), acknowledged: Notify::new() }
+        Self { side, outgoing, state: Mutex::new(state) }
     }
 
     /// Connects the halves of a socket with the other end, until both directions are closed or one breaks.
@@ -126,7 +122,6 @@ impl<'a> Tunnel<'a> {
                 biased;
                 _ = &mut receive => {
                     self.state().inbox_end.get_or_insert(Ending::Truncated);
-                    self.received.notify_one();
                     if delivered.is_none() {
                         delivered = timeout(LAST_BYTES_TIMEOUT, deliver).await.ok().and_then(Result::ok);
                     }
@@ -138,7 +133,7 @@ impl<'a> Tunnel<'a> {
                     Err(error) => {
                         // EPIPE means that the peer had closed before the reset.
                         self.state().is_reset = error.kind() != io::ErrorKind::BrokenPipe;
-                        _ = timeout(LAST_BYTES_TIMEOUT, select(send, receive)).await;
+                        _ = timeout(LAST_BYTES_TIMEOUT, select(receive, send)).await;
                         break;
                     }
                 },
@@ -159,6 +154,12 @@ impl<'a> Tunnel<'a> {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for a state that a message of the other end brings about. It needs no waker, because [`carry`](Self::carry) always polls
+    /// `receive` first, in the same task. A waker would schedule that task again for each message.
+    async fn until_received<T>(&self, mut check: impl FnMut(&mut State) -> Option<T>) -> T {
+        poll_fn(|_| check(&mut self.state()).map_or(Poll::Pending, Poll::Ready)).await
     }
 
     /// Takes the messages of the other end, until that has gone.
@@ -187,16 +188,9 @@ impl<'a> Tunnel<'a> {
             Message::Data(data) => {
                 state.inbox.extend_from_slice(data);
                 state.awaits_response = true;
-                self.received.notify_one();
             }
-            Message::Close => {
-                state.inbox_end = Some(Ending::Complete);
-                self.received.notify_one();
-            }
-            Message::Acknowledge(bytes) => {
-                state.window.record_acknowledged(bytes as usize)?;
-                self.acknowledged.notify_one();
-            }
+            Message::Close => state.inbox_end = Some(Ending::Complete),
+            Message::Acknowledge(bytes) => state.window.record_acknowledged(bytes as usize)?,
         }
         Ok(())
     }
@@ -205,11 +199,11 @@ impl<'a> Tunnel<'a> {
     async fn deliver(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<Ending> {
         let mut unacknowledged = 0;
         loop {
-            self.received.notified().await;
-            let (data, end) = {
-                let mut state = self.state();
-                (mem::take(&mut state.inbox), state.inbox_end)
+            let take = |state: &mut State| {
+                let has_news = !state.inbox.is_empty() || state.inbox_end.is_some();
+                has_news.then(|| (mem::take(&mut state.inbox), state.inbox_end))
             };
+            let (data, end) = self.until_received(take).await;
             writer.write_all(&data).await?;
             writer.flush().await?;
             unacknowledged += data.len();
@@ -240,11 +234,7 @@ impl<'a> Tunnel<'a> {
     /// Sends what the socket has. Returns when the other end has delivered the close.
     async fn send(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
         loop {
-            let room = self.state().window.room();
-            if room == 0 {
-                self.acknowledged.notified().await;
-                continue;
-            }
+            let room = self.until_received(|state| Some(state.window.room()).filter(|room| *room > 0)).await;
             let Some(message) = self.read(&mut reader, room).await? else { break };
             self.post(message).await;
         }
@@ -254,9 +244,7 @@ impl<'a> Tunnel<'a> {
         }
         self.state().window.record_sent(1);
         self.post(Message::Close.encode()).await;
-        while !self.state().window.is_empty() {
-            self.acknowledged.notified().await;
-        }
+        self.until_received(|state| state.window.is_empty().then_some(())).await;
         Ok(())
     }
 
