@@ -34,7 +34,7 @@ fn the_example_is_valid_and_contains_every_key() {
         let line = line.strip_prefix("#").map_or(line, |rest| rest.strip_prefix(' ').unwrap_or("")).trim();
         if let Some(name) = line.strip_prefix('[') {
             section = name.trim_start_matches('[').trim_end_matches(']').to_owned();
-        } else if ["server", "server.token", "router", "copier"].contains(&section.as_str()) {
+        } else if ["server", "server.token", "router", "router.tcp", "copier"].contains(&section.as_str()) {
             // The program's own settings, which it tests.
         } else if let Some((key, _)) = line.split_once(" = ").filter(|(key, _)| !key.contains(' ')) {
             let path = if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
