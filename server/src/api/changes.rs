@@ -37,7 +37,8 @@ impl Changes {
         supervisor: &Supervisor<C>,
     ) -> broadcast::Receiver<Bytes> {
         self.started.call_once(|| {
-            on.spawn(nodes(supervisor.clone(), self.events.clone()));
+            // Read now, because a verdict may change between the first client's snapshot and the task's start.
+            on.spawn(nodes(supervisor.clone(), verdicts(supervisor), self.events.clone()));
             on.spawn(primaries(supervisor.clone(), self.events.clone()));
         });
         self.events.subscribe()
@@ -87,8 +88,13 @@ pub(super) fn verdicts<C: Clone + Send + Sync + 'static>(of: &Supervisor<C>) -> 
     of.nodes().iter().map(|node| (node.node().clone(), verdict(node.node()))).collect()
 }
 
-async fn nodes<C: Clone + Send + Sync + 'static>(of: Supervisor<C>, events: broadcast::Sender<Bytes>) {
-    let (mut consensus, mut known) = (of.consensus(), verdicts(&of));
+async fn nodes<C: Clone + Send + Sync + 'static>(
+    of: Supervisor<C>,
+    mut known: BTreeMap<NodeId, Verdict>,
+    events: broadcast::Sender<Bytes>,
+) {
+    let mut consensus = of.consensus();
+    consensus.mark_changed();
     while consensus.changed().await.is_ok() {
         let now = verdicts(&of);
         for (node, verdict) in now.iter().filter(|(node, verdict)| known.get(*node) != Some(*verdict)) {
@@ -109,5 +115,44 @@ async fn primaries<C: Clone + Send + Sync + 'static>(of: Supervisor<C>, events: 
         sleep(PAUSE).await;
         // Those during the pause.
         let _ = events.send(event(&ClusterChange::default()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate::{
+        Config, Ports,
+        rules::{
+            health::evidence::{Evidence, Hard},
+            settings::Profile,
+        },
+        store::memory::MemoryStore,
+        testing::{cluster, probe::ScriptedTransport, wait},
+    };
+    use std::sync::{Arc, mpsc};
+
+    #[actix_web::test]
+    async fn the_first_client_hears_of_a_verdict_that_changes_before_the_broadcast_has_begun() {
+        const LIMIT: Duration = Duration::from_secs(30);
+        let mut config = Config::new(Profile::Default, "sqlite:unused");
+        config.name = Some("s1".parse().unwrap());
+        config.virtual_storages = cluster::scripted(["g1"]);
+        let transport = ScriptedTransport::default();
+        let node = transport.node("tcp://g1:1");
+        let ports = Ports::new(Arc::new(MemoryStore::default()), transport);
+        let supervisor = Supervisor::assemble(config, ports).await.unwrap();
+
+        let background = Background::start("blocked", 0).unwrap();
+        let (unblock, blocked) = mpsc::channel::<()>();
+        background.spawn(async move { _ = blocked.recv() });
+        let mut events = Changes::default().subscribe(&background, &supervisor);
+        node.answers(Evidence::Hard(Hard::Refused));
+        wait::until("g1 is voted down", LIMIT, || verdicts(&supervisor).into_values().eq([Verdict::Unhealthy])).await;
+        drop(unblock);
+
+        let event = wait::within("the verdict is broadcast", LIMIT, events.recv()).await.unwrap();
+        assert!(String::from_utf8_lossy(&event).contains("unhealthy"), "{event:?}");
+        supervisor.stop().await;
     }
 }
