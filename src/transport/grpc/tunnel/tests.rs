@@ -88,7 +88,8 @@ async fn clients_that_stop_reading_share_one_budget_and_stall_no_other() {
     for pair in &mut stalled {
         buffered += fill(&mut pair.program).await;
     }
-    assert!((BUDGET..=BUDGET + 100 * (WINDOW_MIN + 3 * PIPE)).contains(&buffered), "{buffered}");
+    assert!(buffered <= BUDGET + 100 * (WINDOW_MIN + 3 * PIPE), "{buffered}");
+    assert!(Window::new(budget.clone()).room() >= WINDOW_MAX / 4, "they leave a share for others");
     let mut other = pair(&budget);
     transfer(&mut other.program, &mut other.client, &vec![1; 3 * WINDOW_MAX]).await;
 

@@ -1,7 +1,7 @@
 //! How many bytes one end of a tunnel may have in flight.
 //!
 //! HTTP/2 gives each stream megabytes, so a thousand clients that stop reading would pin gigabytes. A small window would slow transfers,
-//! because each costs a round to the replicas. So a tunnel always has a small window, and borrows a large one from its listener's budget.
+//! because each costs a round to the replicas. So a tunnel always has a small window, and borrows a share of what its listener's budget has left.
 
 use super::message::Violation;
 use std::sync::{
@@ -11,7 +11,7 @@ use std::sync::{
 
 /// The window of a tunnel while the budget is used up.
 pub(super) const WINDOW_MIN: usize = 64 << 10;
-/// The window otherwise.
+/// The window while the budget is free.
 pub(super) const WINDOW_MAX: usize = 1 << 20;
 /// What the tunnels of a budget may have in flight beyond their small windows. Each can exceed it by one message.
 pub(super) const BUDGET: usize = 64 << 20;
@@ -36,7 +36,8 @@ impl Window {
     }
 
     pub(super) fn room(&self) -> usize {
-        let size = if self.budget.0.load(Ordering::Relaxed) < BUDGET { WINDOW_MAX } else { WINDOW_MIN };
+        let free = BUDGET.saturating_sub(self.budget.0.load(Ordering::Relaxed));
+        let size = WINDOW_MAX.min(WINDOW_MIN + free / (BUDGET / WINDOW_MAX));
         size.saturating_sub(self.in_flight)
     }
 
