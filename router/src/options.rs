@@ -1,6 +1,6 @@
 //! The settings of the router: where it listens, and what it does with which calls.
 
-use super::{guess, listener::ListenerOptions, metadata::PATH_KEY};
+use super::{guess, listener::ListenerOptions, metadata::PATH_KEY, target};
 use quorate::{
     Config, Supervisor,
     config::ElectionStrategy,
@@ -184,16 +184,9 @@ impl RouterOptions {
         let path = listener.path.as_ref().or(self.default_path.as_ref());
         let path = path.ok_or_else(|| format!("{listen} needs `path`, or router.default_path"))?;
 
-        let known: Vec<_> = config.virtual_storages.iter().map(|of| &of.name).collect();
-        let names = || known.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
-        match (&listener.virtual_storage, known.as_slice()) {
-            (None, &[only]) => Ok((only.clone(), path.clone())),
-            (None, _) => Err(format!("{listen} needs `virtual_storage`: it must be one of {}", names())),
-            (Some(name), _) if known.contains(&name) => Ok((name.clone(), path.clone())),
-            (Some(name), _) => {
-                Err(format!("{listen} has the `virtual_storage` {:?}: it must be one of {}", name.as_str(), names()))
-            }
-        }
+        let name = listener.virtual_storage.as_ref().map(VirtualStorage::as_str);
+        let virtual_storage = target::named_or_only(name, config);
+        Ok((virtual_storage.map_err(|why| format!("{listen}: `virtual_storage` {why}"))?, path.clone()))
     }
 
     /// `None`: a health check or reflection, which no pattern can claim.
