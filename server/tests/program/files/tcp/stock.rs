@@ -45,10 +45,14 @@ fn the_drill_passes_redis_and_refuses_commands_that_prove_nothing() {
     let (code, said, errors) = drill(&cluster, &write, &check);
     assert!(code == 0 && said.contains("failover 2 of 2") && said.contains("longest gap"), "{said}{errors}");
 
+    let client = format!("redis-cli -e -p {port}");
+    let write_last = format!("{client} set last {{key}}");
+    let finds_late = format!("[ $({client} get last) = {{key}} ] || [ $({client} incr {{key}}) -gt 2 ]");
     for (write, check, cause) in [
         (&*write, &*get, "never written"),
         ("true {key}", &check, "does not find"),
         ("no-such-client {key}", &check, "not found"),
+        (&write_last, &finds_late, "not reliable"),
     ] {
         let (code, _, errors) = drill(&cluster, write, check);
         assert!(code == 1 && errors.contains(cause), "{errors}");
@@ -64,6 +68,25 @@ fn the_drill_fails_mosquitto() {
     let (code, said, errors) =
         drill(&cluster, &format!("mosquitto_pub {topic} -q 1 -r -m 1"), &format!("mosquitto_sub {topic} -C 1 -W 2"));
     assert!(code == 1 && said.contains("Acknowledged writes were lost"), "{said}{errors}");
+}
+
+#[test]
+fn an_exposed_port_and_grpc_calls_of_one_program_survive_a_failover() {
+    let script = format!("{} & exec \"$@\"", REDIS.replace("{port}", "{port:redis}"));
+    let mut command = ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
+    let files = Files::with_listeners(&["--expose=redis"], &[("redis", "port = 'redis'"), (MAIN, "")]);
+    command.extend(crate::files::program::command(&std::env::current_exe().unwrap()));
+    let mut files = Files { command, ..files }.started();
+    let ask = |files: &Files, line: &str| files.ask_at("redis", &format!("{line}\nquit")).unwrap();
+
+    files.write("first");
+    assert_eq!(ask(&files, "incr visits"), ":1\r\n+OK\r\n");
+    assert!(files.ask_at(MAIN, "").is_err(), "the port of gRPC takes no connections");
+    files.site.until_in_sync("s1");
+    files.kill(files.primary());
+    files.write("second");
+    until("Redis has loaded its data", || ask(&files, "ping").starts_with("+PONG"));
+    assert_eq!(ask(&files, "incr visits"), ":2\r\n+OK\r\n");
 }
 
 #[test]
