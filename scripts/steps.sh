@@ -18,7 +18,7 @@ known_steps=("${all_steps[@]}" unit rust codegen notes tools)
 
 target=${CARGO_TARGET_DIR:-target}
 program=$target/debug/quorate
-optimized=$target/release/quorate
+optimized=$target/dist/quorate
 histories=server/tests/histories
 
 # Two threads for each core, for tests that wait for sockets and files half of the time.
@@ -41,7 +41,8 @@ binaries() {
   has_passed build || cargo test "${servers[@]}" -p quorate-blobs --no-run --test program --test usage
 }
 
-optimized_binary() { cargo build --release --locked -p quorate-server; }
+# The build that the README installs.
+optimized_binary() { cargo build --profile dist --locked -p quorate-server; }
 
 xtask() { cargo run --quiet --locked -p xtask -- "$@"; }
 
@@ -161,8 +162,9 @@ perform() {
         server/tests/drills/run "$optimized" patroni
       ;;
     etcd-benchmark)
-      need go postgres etcd && cargo build --release --locked -p quorate-server -p quorate-benches --bin quorate --bin key_value &&
-        go run ./benches/etcd -duration 1s -rows '1 caller' "$optimized"
+      # Only that it works. Its figures need two optimized builds.
+      need go postgres etcd && cargo test "${servers[@]}" --no-run --test program --test smoke &&
+        go run ./benches/etcd -duration 1s -rows '1 caller' "$program"
       ;;
     sidecar-defects) xtask sidecar-defects ;;
     simulation-defects) xtask simulation ;;

@@ -1,5 +1,5 @@
 //! How many writes a second can be acknowledged?
-//! `cargo run --release -p quorate-benches -- acknowledge target/release/quorate [SECONDS]`
+//! `cargo run --profile dist -p quorate-benches -- acknowledge target/dist/quorate [SECONDS]`
 //!
 //! PostgreSQL with fsync, three replicas for each repository. Callers acknowledge without pause, in Rust and over HTTP. The reference
 //! commits a changed row of a small table with as many sessions.

@@ -1,6 +1,6 @@
 //! Measures the cost of Praefect's increments on its own database, before and after adoption. Prints Markdown.
 //!
-//! `cargo run --release -p quorate-benches -- adoption`
+//! `cargo run --profile dist -p quorate-benches -- adoption`
 
 use quorate::{
     rules::settings::{Profile, Settings},

@@ -1,6 +1,6 @@
 //! Measures a node's death: the time until it is primary of no repository, and the effect on lookups. Prints Markdown.
 //!
-//! `cargo run --release -p quorate-benches -- bulk_failover [--led N] [--all] [--batch N] [--pause MS] [--lookups N] [--drain]`
+//! `cargo run --profile dist -p quorate-benches -- bulk_failover [--led N] [--all] [--batch N] [--pause MS] [--lookups N] [--drain]`
 //!
 //! With `--drain` the node is first drained in a cluster of its own, and the time printed.
 
@@ -45,7 +45,7 @@ pub(crate) async fn main() -> Result<()> {
         println!("drained: {moved} primaries moved in {took} ms");
     }
     let run = bulk_failover::run(order()?).await?;
-    println!("`cargo run --release -p quorate-benches -- bulk_failover {words}`");
+    println!("`cargo run --profile dist -p quorate-benches -- bulk_failover {words}`");
     println!(
         "| led / all | batch, pause | noticed | all moved | by each | shares | lookups p50 / p99 µs | longest | wrong | load |"
     );

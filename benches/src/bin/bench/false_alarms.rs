@@ -1,6 +1,6 @@
 //! Counts false verdicts of a healthy cluster in simulated time.
 //!
-//! `cargo run --release -p quorate-benches -- false_alarms [--node-hours N] [--profile default|lan] [--seed N]
+//! `cargo run --profile dist -p quorate-benches -- false_alarms [--node-hours N] [--profile default|lan] [--seed N]
 //! [--node-stall-ms N] [--timeout-floor-ms N]`
 
 use quorate::{

@@ -1,4 +1,4 @@
-//! All benchmarks that print a table, in one binary: `cargo run --release -p quorate-benches -- NAME [ARGUMENTS]`.
+//! All benchmarks that print a table, in one binary: `cargo run --profile dist -p quorate-benches -- NAME [ARGUMENTS]`.
 
 mod acknowledge;
 mod adoption;

@@ -1,6 +1,6 @@
-//! What does a node library cost? `cargo run --release -p quorate-benches -- nodes COMMAND...`
+//! What does a node library cost? `cargo run --profile dist -p quorate-benches -- nodes COMMAND...`
 //!
-//! `COMMAND` starts the example for blobs in any language, as `target/release/blobs`. Measures writes to one node, and to three
+//! `COMMAND` starts the example for blobs in any language, as `target/dist/blobs`. Measures writes to one node, and to three
 //! that forward them to each other, all on this machine. Before that it measures a server in Rust with the same store and no library.
 
 use futures_util::future::join_all;

@@ -1,5 +1,5 @@
 //! How fast are the answers for operators, with many repositories, while a node dies?
-//! `cargo run --release -p quorate-benches -- operators target/release/quorate [REPOSITORIES]`; default 1000000.
+//! `cargo run --profile dist -p quorate-benches -- operators target/dist/quorate [REPOSITORIES]`; default 1000000.
 //!
 //! PostgreSQL, 30 nodes, one supervisor. Every question is asked without pause by a client of its own: before the death of a node,
 //! and from it on. Milliseconds, median / 99 of 100 / longest.

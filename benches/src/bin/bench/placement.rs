@@ -1,6 +1,6 @@
 //! Measures plans for a million repositories on 100 nodes, and the rebuild of a dead node. Prints Markdown.
 //!
-//! `cargo run --release -p quorate-benches -- placement [plan] [SQLite] [PostgreSQL]`; all without any.
+//! `cargo run --profile dist -p quorate-benches -- placement [plan] [SQLite] [PostgreSQL]`; all without any.
 
 use quorate_benches::{Result, database::Kind, placement, replication::Order};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Measures lookups of cached primaries. Prints Markdown; with `--json` JSON.
 //!
-//! `cargo run --release -p quorate-benches -- primaries [--json] [ENTRIES...]`; default 100000 and 1000000.
+//! `cargo run --profile dist -p quorate-benches -- primaries [--json] [ENTRIES...]`; default 100000 and 1000000.
 
 use quorate_benches::{
     Result,

@@ -1,6 +1,6 @@
 //! Measures the ratios that the design promises, in one run. Prints Markdown; with `--json` JSON.
 //!
-//! `cargo run --release -p quorate-benches -- ratios [--quick] [--json] [--only lookup|election|round]`
+//! `cargo run --profile dist -p quorate-benches -- ratios [--quick] [--json] [--only lookup|election|round]`
 
 use quorate::rules::{
     election::decide,
@@ -181,7 +181,7 @@ async fn measure(options: &Options) -> Result<Report> {
         }
     }
     let command = crate::arguments().collect::<Vec<_>>().join(" ");
-    let command = format!("cargo run --release -p quorate-benches -- ratios {command}").trim_end().to_owned();
+    let command = format!("cargo run --profile dist -p quorate-benches -- ratios {command}").trim_end().to_owned();
     Ok(Report { command, began, ended: machine(), lookups, elections, rounds: costs })
 }
 

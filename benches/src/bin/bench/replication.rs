@@ -1,6 +1,6 @@
 //! Measures how long a returned node takes to catch up, and the effect on lookups. Prints Markdown.
 //!
-//! `cargo run --release -p quorate-benches -- replication [--repositories N]`
+//! `cargo run --profile dist -p quorate-benches -- replication [--repositories N]`
 
 use quorate_benches::{Result, database::Kind, replication};
 use std::time::Duration;

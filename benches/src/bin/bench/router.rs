@@ -1,4 +1,4 @@
-//! What does the router cost? `cargo run --release -p quorate-benches -- router target/release/quorate [SECONDS]`
+//! What does the router cost? `cargo run --profile dist -p quorate-benches -- router target/dist/quorate [SECONDS]`
 //!
 //! Starts three storage nodes that do nothing but answer, `quorate serve` with its router and SQLite, and nginx with `grpc_pass`, all on
 //! this machine. The same client then calls a node directly, through nginx, and through the router, in turns of a second. Only the router

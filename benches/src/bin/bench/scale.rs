@@ -1,6 +1,6 @@
 //! Measures how costs grow, up to a million repositories and ten thousand nodes. Prints Markdown; with `--json` JSON.
 //!
-//! `cargo run --release -p quorate-benches -- scale [--quick] [--json] [--only repositories|nodes|crowd|rest|synced]
+//! `cargo run --profile dist -p quorate-benches -- scale [--quick] [--json] [--only repositories|nodes|crowd|rest|synced]
 //! [--database postgresql|sqlite]`
 
 use quorate::{rules::settings::Profile, testing::storage_node::StorageNode};
@@ -159,7 +159,7 @@ async fn measure(options: &Options) -> Result<Report> {
         }
     }
     let command = crate::arguments().collect::<Vec<_>>().join(" ");
-    let command = format!("cargo run --release -p quorate-benches -- scale {command}").trim_end().to_owned();
+    let command = format!("cargo run --profile dist -p quorate-benches -- scale {command}").trim_end().to_owned();
     Ok(Report { command, began, ended: machine(), repositories: costs, fleets: measured, tables: synced })
 }
 

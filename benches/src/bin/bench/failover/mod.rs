@@ -1,6 +1,6 @@
 //! Times failovers of the real thing: `quorate serve` with routers, nodes of the blob service, and a client that writes all the time.
 //!
-//! `cargo run --release -p quorate-benches -- failover target/release/quorate --help`
+//! `cargo run --profile dist -p quorate-benches -- failover target/dist/quorate --help`
 
 mod client;
 mod network;
