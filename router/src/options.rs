@@ -1,6 +1,6 @@
 //! The settings of the router: where it listens, and what it does with which calls.
 
-use super::{guess, listener::ListenerOptions, metadata::PATH_KEY, target};
+use super::{guess, listener::ListenerOptions, metadata::PATH_KEY};
 use quorate::{
     Config, Supervisor,
     config::ElectionStrategy,
@@ -185,7 +185,7 @@ impl RouterOptions {
         let path = path.ok_or_else(|| format!("{listen} needs `path`, or router.default_path"))?;
 
         let name = listener.virtual_storage.as_ref().map(VirtualStorage::as_str);
-        let virtual_storage = target::named_or_only(name, config);
+        let virtual_storage = named_or_only(name, config);
         Ok((virtual_storage.map_err(|why| format!("{listen}: `virtual_storage` {why}"))?, path.clone()))
     }
 
@@ -206,6 +206,21 @@ impl RouterOptions {
 
     pub(super) fn is_idempotent(&self, path: &str) -> bool {
         is_listed(&self.repeatable, path)
+    }
+}
+
+/// The virtual storage of this name, or without a name the only one. The error goes after the name of the key.
+pub(super) fn named_or_only(name: Option<&str>, config: &Config) -> Result<VirtualStorage, String> {
+    let names = || config.virtual_storages.iter().map(|of| of.name.as_str()).collect::<Vec<_>>().join(", ");
+    match (name, config.virtual_storages.as_slice()) {
+        (None, [only]) => Ok(only.name.clone()),
+        (None, _) => Err(format!("is missing: it must be one of {}", names())),
+        (Some(name), all) => {
+            let found = all.iter().find(|of| of.name.as_str() == name);
+            found
+                .map(|of| of.name.clone())
+                .ok_or_else(|| format!("{name:?} is not allowed: it must be one of {}", names()))
+        }
     }
 }
 

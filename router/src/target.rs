@@ -2,7 +2,7 @@
 
 use super::{
     metadata::VIRTUAL_STORAGE,
-    options::RouterOptions,
+    options::{RouterOptions, named_or_only},
     refusal::{self, PATH_MISSING},
 };
 use http::HeaderMap;
@@ -32,21 +32,6 @@ pub(super) fn relative(path: &str) -> Result<RelativePath, Status> {
 pub(super) fn virtual_storage(headers: &HeaderMap, config: &Config) -> Result<VirtualStorage, Status> {
     let name = value(headers, VIRTUAL_STORAGE)?;
     named_or_only(name.as_deref(), config).map_err(|why| refusal::invalid(format!("`{VIRTUAL_STORAGE}` {why}")))
-}
-
-/// The error goes after the name of the key.
-pub(super) fn named_or_only(name: Option<&str>, config: &Config) -> Result<VirtualStorage, String> {
-    let names = || config.virtual_storages.iter().map(|of| of.name.as_str()).collect::<Vec<_>>().join(", ");
-    match (name, config.virtual_storages.as_slice()) {
-        (None, [only]) => Ok(only.name.clone()),
-        (None, _) => Err(format!("is missing: it must be one of {}", names())),
-        (Some(name), all) => {
-            let found = all.iter().find(|of| of.name.as_str() == name);
-            found
-                .map(|of| of.name.clone())
-                .ok_or_else(|| format!("{name:?} is not allowed: it must be one of {}", names()))
-        }
-    }
 }
 
 /// The path that a call has named, or else the default one.
