@@ -8,27 +8,20 @@ use crate::{
     protocols::Protocols,
     read::Read,
 };
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use quorate::{
     rules::{election::Target, health::error_tracker::Traffic},
-    transport::grpc::tunnel::{self, Ending, LAST_BYTES_TIMEOUT, PORT_KEY, QUEUE_MAX, Side, Tunnel},
+    transport::grpc::tunnel::{self, Ending, LAST_BYTES_TIMEOUT, PORT_KEY, QUEUE_MAX, SharedWriter, Side, Tunnel},
 };
-use std::{
-    future::ready,
-    io,
-    net::SocketAddr,
-    pin::{Pin, pin},
-    sync::Arc,
-    task::{self, Context, Poll},
-};
+use std::{future::ready, io, net::SocketAddr, pin::pin, sync::Arc};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWrite, Interest},
+    io::{AsyncReadExt as _, Interest},
     net::{TcpListener, TcpStream},
     sync::mpsc,
     task::JoinSet,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 use tonic::{Code, Status, body::Body, codegen::Bytes};
 
@@ -96,8 +89,7 @@ impl Forwarder {
         let tunnel = Tunnel::new(Side::Client, outgoing, self.listener.budget.clone());
         let ending = tokio::select! {
             ending = tunnel.carry(header.as_bytes().chain(reader), writer, &mut incoming) => ending,
-            // No read finds a reset or a failed keepalive after a half-close, or while the program does not read.
-            () = shared.ready(Interest::ERROR).then(|_| sleep(LAST_BYTES_TIMEOUT)) => Ending::Truncated,
+            () = tunnel::until_broken(shared) => Ending::Truncated,
         };
         tunnel::close(socket, ending);
 
@@ -127,29 +119,6 @@ impl Forwarder {
         let response = Read::new(Arc::clone(&self.protocols), call, false).respond().await;
         let response = response.break_value().ok_or_else(|| Status::internal("it was taken for a write"))?;
         Status::from_header_map(response.headers()).map_or(Ok(response.into_body()), Err)
-    }
-}
-
-/// Writes to a socket without an exclusive borrow, so that its errors can be awaited meanwhile.
-struct SharedWriter<'a>(&'a TcpStream);
-
-impl AsyncWrite for SharedWriter<'_> {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        loop {
-            task::ready!(self.0.poll_write_ready(context))?;
-            match self.0.try_write(data) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                written => return Poll::Ready(written),
-            }
-        }
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(rustix::net::shutdown(self.0, rustix::net::Shutdown::Write)?))
     }
 }
 

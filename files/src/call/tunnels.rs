@@ -8,7 +8,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use quorate::{
     rules::sidecar::flag_of_port,
-    transport::grpc::tunnel::{self, Budget, Ending, PORT_KEY, QUEUE_MAX, Side, Tunnel},
+    transport::grpc::tunnel::{self, Budget, Ending, PORT_KEY, QUEUE_MAX, SharedWriter, Side, Tunnel},
 };
 use quorate_sidecar::{Body, Error};
 use rustix::process::{Resource, getrlimit};
@@ -96,10 +96,12 @@ async fn connect(run: &Run, name: Option<&str>) -> io::Result<TcpStream> {
 async fn carry(run: Arc<Run>, mut socket: TcpStream, request: Body, outgoing: mpsc::Sender<Bytes>, budget: Budget) {
     let incoming = request.into_data_stream().scan((), |(), frame| ready(frame.ok()));
     let (reader, writer) = socket.split();
+    let shared: &TcpStream = writer.as_ref();
     let tunnel = Tunnel::new(Side::Program(&run.last_response), outgoing, budget);
     let ending = tokio::select! {
         () = run.until_ended() => Ending::Truncated,
-        ending = tunnel.carry(reader, writer, incoming) => ending,
+        ending = tunnel.carry(reader, SharedWriter(shared), incoming) => ending,
+        () = tunnel::until_broken(shared) => Ending::Truncated,
     };
     tunnel::close(socket, ending);
 }

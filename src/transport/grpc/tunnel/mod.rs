@@ -9,7 +9,7 @@ mod socket;
 mod tests;
 mod window;
 
-pub use socket::{close, connect, prepare};
+pub use socket::{SharedWriter, close, connect, prepare, until_broken};
 pub use window::Budget;
 
 use crate::transport::LastResponse;

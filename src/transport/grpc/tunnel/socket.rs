@@ -1,9 +1,19 @@
 //! The socket at one end of a tunnel.
 
-use super::Ending;
+use super::{Ending, LAST_BYTES_TIMEOUT};
 use socket2::{SockRef, TcpKeepalive};
-use std::{io, net::SocketAddr, time::Duration};
-use tokio::net::{TcpSocket, TcpStream};
+use std::{
+    io,
+    net::{Shutdown, SocketAddr},
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncWrite, Interest},
+    net::{TcpSocket, TcpStream},
+    time::sleep,
+};
 
 /// The idle time after which the kernel probes the peer.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
@@ -39,5 +49,36 @@ pub fn close(socket: TcpStream, ending: Ending) {
     if ending == Ending::Complete {
         // The kernel goes on to send what it has.
         _ = SockRef::from(&socket).set_linger(None);
+    }
+}
+
+/// Returns after a reset or a failed keepalive, once the last bytes have had their time. The tunnel cannot notice either while it does
+/// not read, which is after a half-close and while its window is full.
+pub async fn until_broken(socket: &TcpStream) {
+    _ = socket.ready(Interest::ERROR).await;
+    sleep(LAST_BYTES_TIMEOUT).await;
+}
+
+/// Writes to a socket without an exclusive borrow, so that [`until_broken`] can watch it meanwhile.
+#[derive(Debug)]
+pub struct SharedWriter<'a>(pub &'a TcpStream);
+
+impl AsyncWrite for SharedWriter<'_> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        loop {
+            ready!(self.0.poll_write_ready(context))?;
+            match self.0.try_write(data) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                written => return Poll::Ready(written),
+            }
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(SockRef::from(self.0).shutdown(Shutdown::Write))
     }
 }

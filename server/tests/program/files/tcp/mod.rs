@@ -11,6 +11,7 @@ use std::{
     fs,
     io::{self, ErrorKind, Read as _, Write as _},
     net::{Shutdown, TcpStream},
+    os::fd::AsFd,
     time::Duration,
 };
 
@@ -73,7 +74,7 @@ impl Files {
     }
 }
 
-fn reset(socket: TcpStream) {
+fn reset(socket: impl AsFd) {
     rustix::net::sockopt::set_socket_linger(socket, Some(Duration::ZERO)).unwrap();
 }
 
@@ -134,6 +135,15 @@ fn the_connection_of_a_client_that_has_gone_ends_although_the_program_is_silent(
     files.site.until_says("s1", "status", "has 1 of");
     reset(socket);
     files.site.until_says("s1", "status", "has 0 of");
+}
+
+#[test]
+fn a_reset_by_the_program_ends_the_connection_of_a_client_that_does_not_read() {
+    let files = Files::tcp(&[]);
+    let stalled = files.connect(MAIN, "give-up\n").unwrap();
+    until("the program resets it", || files.ask("journal") == "gave up");
+    files.site.until_says("s1", "status", "has 0 of");
+    assert_eq!(stalled.take_error().unwrap().map(|error| error.kind()), Some(ErrorKind::ConnectionReset));
 }
 
 #[test]

@@ -1,11 +1,14 @@
 //! The TCP program of these tests, in this test binary. The first line of a connection says what it does.
 
 use rustix::process::{Signal, getpid, kill_process};
-use std::{env, fs, io::Write as _, path::Path};
+use std::{env, fs, io::Write as _, path::Path, time::Duration};
 use tokio::{
     io::{self, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpSocket, TcpStream},
+    time::timeout,
 };
+
+static MEBIBYTE: [u8; 1 << 20] = [0; 1 << 20];
 
 /// What follows `--files --`.
 pub(super) fn command() -> Vec<String> {
@@ -47,11 +50,18 @@ async fn serve(mut socket: TcpStream, port: &str) -> io::Result<()> {
         ("echo", _) => return io::copy(&mut reader, &mut writer).await.map(drop).or_else(|_| append("reset")),
         ("count", _) => io::copy(&mut reader, &mut io::sink()).await?.to_string(),
         ("mebibytes", count) => {
-            static MEBIBYTE: [u8; 1 << 20] = [0; 1 << 20];
             for _ in 0..count.parse().unwrap() {
                 writer.write_all(&MEBIBYTE).await?;
             }
             String::new()
+        }
+        // As a server does with a write timeout.
+        ("give-up", _) => {
+            while let Ok(written) = timeout(Duration::from_secs(2), writer.write(&MEBIBYTE)).await {
+                _ = written?;
+            }
+            super::reset(socket);
+            return append("gave up");
         }
         ("crash", _) => {
             writer.write_all(b"h").await?;
