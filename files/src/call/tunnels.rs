@@ -1,6 +1,6 @@
-//! The program's end of clients' TCP connections (rules 20 to 26). To the gate they are one read that streams.
+//! The program's end of clients' TCP connections (rules 20 to 26). To the gate each is a read that streams.
 
-use crate::run::Run;
+use crate::run::{Run, Ticket};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::{HeaderMap, Request, Response};
@@ -21,7 +21,7 @@ use std::{
 };
 use tokio::{
     net::TcpStream,
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{Semaphore, mpsc},
     time::timeout,
 };
 use tonic::Status;
@@ -68,9 +68,10 @@ impl Tunnels {
             return Ok(Status::resource_exhausted(why).into_http());
         };
         let run = run.await?;
+        let mut ticket = Ticket::new(Arc::clone(&run), permit);
 
         // A deposed primary must not accept the connection, which can still wait for its successor.
-        let (socket, released) = tokio::join!(connect(&run, name.as_deref()), run.batches.until_released());
+        let (socket, released) = tokio::join!(connect(&run, name.as_deref()), ticket.until_released(None));
         // After the run's end another program may have the port.
         let has_ended = released.is_none() || !run.takes(false);
         if has_ended {
@@ -79,8 +80,8 @@ impl Tunnels {
         let socket = socket.map_err(|error| Error::NotRunning(format!("the program takes no connection: {error}")))?;
 
         let (outgoing, messages) = mpsc::channel(QUEUE_MAX);
-        tokio::spawn(carry(Arc::clone(&run), socket, request.into_body(), outgoing, budget.clone()));
-        let messages = stream::once(ready(tunnel::opening())).chain(through_gate(messages, run, permit));
+        tokio::spawn(carry(run, socket, request.into_body(), outgoing, budget.clone()));
+        let messages = stream::once(ready(tunnel::opening())).chain(through_gate(messages, ticket));
         // The status says nothing: a connection is complete only if its close is among the messages.
         let end = Frame::trailers(HeaderMap::from_iter([(Status::GRPC_STATUS, 0.into())]));
         Ok(Response::new(Body::new(StreamBody::new(messages.map(Frame::data).chain(stream::once(ready(end))).map(Ok)))))
@@ -107,19 +108,15 @@ async fn carry(run: Arc<Run>, mut socket: TcpStream, request: Body, outgoing: mp
 }
 
 /// Holds the messages until all earlier file operations are confirmed. Those that have queued meanwhile pass together.
-fn through_gate(
-    messages: mpsc::Receiver<Bytes>,
-    run: Arc<Run>,
-    permit: OwnedSemaphorePermit,
-) -> impl Stream<Item = Bytes> {
-    let released = stream::unfold((messages, run, permit), |(mut messages, run, permit)| async move {
-        let mut held = Vec::new();
-        if messages.recv_many(&mut held, QUEUE_MAX).await == 0 {
+fn through_gate(messages: mpsc::Receiver<Bytes>, ticket: Ticket) -> impl Stream<Item = Bytes> {
+    let batches = stream::unfold((messages, ticket), |(mut messages, mut ticket)| async move {
+        let mut batch = Vec::new();
+        if messages.recv_many(&mut batch, QUEUE_MAX).await == 0 {
             return None;
         }
-        run.batches.until_released().await?;
+        ticket.until_released(None).await?;
         // A planned stop keeps the gate open, and the program's exit must not pass as its close.
-        run.takes(false).then(|| (stream::iter(held), (messages, run, permit)))
+        ticket.run().takes(false).then(|| (stream::iter(batch), (messages, ticket)))
     });
-    released.flatten()
+    batches.flatten()
 }

@@ -4,12 +4,10 @@
 //! |---|---|
 //! | `leads` | which repositories this node leads; starts their runs, one after the other |
 //! | `driver`, `ticket` | the gate's I/O; the side of the calls |
-//! | `batches` | lets busy TCP connections share a cut |
 //! | `cuts` | submits cuts to the engine |
 //! | `plans` | gives way to a planned change, or to an operator's tool |
 //! | `probe` | whether the program is ready, and whether it hangs |
 
-mod batches;
 mod cuts;
 mod driver;
 mod leads;

@@ -1,6 +1,6 @@
 //! What calls have of a run, and how they talk to its gate.
 
-use super::{End, batches::Batches, blocking};
+use super::{End, blocking};
 use crate::{
     cut::Row,
     gate::{Input, Verdict},
@@ -22,9 +22,6 @@ use std::sync::{
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tower::{BoxError, ServiceExt as _, util::BoxCloneSyncService};
 
-/// The one call as which the gate sees all TCP connections.
-const CONNECTIONS: CallId = CallId(u64::MAX);
-
 /// The connections to the program.
 pub(super) type Service = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 
@@ -32,13 +29,6 @@ pub(super) enum Event {
     Arrived { call: CallId, attempt: Attempt, is_long: bool, reply: oneshot::Sender<Verdict> },
     Asked { call: CallId, input: Input, reply: oneshot::Sender<Verdict> },
     Input(Input),
-}
-
-/// Hands output to the gate, and waits until it may leave. `None`: the run has ended.
-fn pass(events: &mpsc::UnboundedSender<Event>, call: CallId, input: Input) -> impl Future<Output = Option<()>> + use<> {
-    let (reply, verdict) = oneshot::channel();
-    _ = events.send(Event::Asked { call, input, reply });
-    async move { (verdict.await == Ok(Verdict::Release)).then_some(()) }
 }
 
 /// Which calls a run takes.
@@ -72,7 +62,6 @@ pub(crate) struct Run {
     /// Bounded by the number of tickets, each of which has two events here at most.
     pub(super) events: mpsc::UnboundedSender<Event>,
     calls: AtomicU64,
-    pub(crate) batches: Batches,
     pub(crate) last_response: LastResponse,
     pub(super) phase: watch::Sender<Phase>,
     /// Each write for which a planned change waits has a receiver.
@@ -88,7 +77,6 @@ impl Run {
         image: Reader,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Event>) {
         let (events, receiver) = mpsc::unbounded_channel();
-        let gate = events.clone();
         (
             Arc::new(Self {
                 service,
@@ -96,7 +84,6 @@ impl Run {
                 image,
                 events,
                 calls: AtomicU64::new(0),
-                batches: Batches::start(move || pass(&gate, CONNECTIONS, Input::Output(CONNECTIONS))),
                 last_response: LastResponse::default(),
                 phase: watch::Sender::new(Phase::Starting),
                 writes: watch::Sender::default(),
@@ -125,7 +112,9 @@ impl Run {
     /// Returns when all that its processes have written is confirmed, as for a response. Never returns if the run ends first.
     pub(super) async fn until_replicated(&self) {
         let call = self.next_call();
-        if pass(&self.events, call, Input::Output(call)).await.is_none() {
+        let (reply, verdict) = oneshot::channel();
+        _ = self.events.send(Event::Asked { call, input: Input::Output(call), reply });
+        if verdict.await.is_err() {
             std::future::pending::<()>().await;
         }
     }
@@ -218,7 +207,9 @@ impl Ticket {
             self.stage = Stage::Free;
         }
         let input = row.map_or(Input::Output(call), |row| Input::Ended(call, row));
-        pass(&self.run.events, call, input).await
+        let (reply, verdict) = oneshot::channel();
+        _ = self.run.events.send(Event::Asked { call, input, reply });
+        (verdict.await == Ok(Verdict::Release)).then_some(())
     }
 }
 
