@@ -1,11 +1,5 @@
 //! Replicates the files of an unmodified server, with the engine of [`quorate_sidecar`]. `files/README.md` has the rules.
 //!
-//! ```text
-//! router ─▶ gate ─▶ program ─▶ view (FUSE)
-//!            ▲                    │ file operations
-//!            └── confirmed ── cut ┴─▶ engine ─▶ image on each replica
-//! ```
-//!
 //! | module | job |
 //! |---|---|
 //! | `front` | puts the parts together, and into a sidecar |
