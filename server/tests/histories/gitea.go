@@ -67,6 +67,11 @@ func (g *gitea) served() tally {
 	return tally{writes: min(g.count(pushesOver(overHTTP)), g.count(pushesOver(overSSH)))}
 }
 
+// written includes a push over each protocol. Pushes are slow, so on a busy machine the next faults would interrupt nearly all of them.
+func (g *gitea) written(string) time.Duration {
+	return min(g.latest(acknowledgedWrites), g.latest(pushesOver(overHTTP)), g.latest(pushesOver(overSSH)))
+}
+
 func (*gitea) callsMin() tally { return tally{writes: pushesMin} }
 
 // A push is nearly always running.
