@@ -283,6 +283,11 @@ func (c *clients) stop() {
 func (c *clients) finalRead(path string) ([]int, error) {
 	var o *op
 	for i, router := range supervisors {
+		// A supervisor that was killed in the last round can take seconds to register, and opens its router only then.
+		mustAwait(router+" has started", func() bool {
+			c.conns[router].Connect()
+			return c.conns[router].GetState() == connectivity.Ready
+		})
 		o = c.newAppend(path)
 		c.do(o, i, false, nil)
 		if o.Outcome != ok {
