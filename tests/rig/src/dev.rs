@@ -1,7 +1,8 @@
 //! A cluster of `quorate dev`, apart from one that the developer may be running.
 
 use crate::{
-    Output, Process, Site, binary, find_processes, is_running, ports, site::print_logs_of_failure, until, with, within,
+    Output, Process, Site, binary, find_processes, is_running, ports, process::send_signal,
+    site::print_logs_of_failure, until, with, within,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -136,7 +137,7 @@ impl Cluster {
 
     fn signal(&self, file: &str, signal: Signal) -> Pid {
         let process = self.process(file).unwrap_or_else(|| panic!("no process uses {file}"));
-        kill_process(process, signal).unwrap();
+        send_signal(process, signal);
         process
     }
 

@@ -37,7 +37,7 @@ impl Process {
     /// Sends a signal. The process must still run.
     pub fn signal(&mut self, signal: Signal) {
         assert_eq!(self.child.try_wait().unwrap(), None, "the process has ended before {signal:?}");
-        kill_process(self.id(), signal).unwrap();
+        send_signal(self.id(), signal);
     }
 
     pub fn has_ended(&mut self) -> bool {
@@ -71,11 +71,39 @@ pub fn find_processes(matches: impl Fn(&[&str], &Path) -> bool) -> Vec<Pid> {
     fs::read_dir("/proc").unwrap().flatten().filter_map(matching).collect()
 }
 
+/// After SIGSTOP it returns when the process is frozen. Until one thread gets a core and takes that signal, the others go on serving.
+pub(crate) fn send_signal(process: Pid, signal: Signal) {
+    kill_process(process, signal).unwrap();
+    if signal == Signal::STOP {
+        until("the process is frozen", || thread_states(process).any(|state| state == 'T'));
+    }
+}
+
 /// Whether any thread of a process still runs, and so holds its ports. Zombies do not count.
 pub fn is_running(process: Pid) -> bool {
+    thread_states(process).any(|state| !matches!(state, 'Z' | 'X'))
+}
+
+/// The letters that `ps` shows.
+fn thread_states(process: Pid) -> impl Iterator<Item = char> {
     let threads = fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero()));
-    threads.into_iter().flatten().flatten().any(|thread| {
-        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['Z', 'X']))
+    threads.into_iter().flatten().flatten().filter_map(|thread| {
+        let stat = fs::read_to_string(thread.path().join("stat")).ok()?;
+        stat.rsplit_once(") ")?.1.chars().next()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_is_frozen_when_the_signal_returns() {
+        let mut process = Process::spawn(Command::new("sh").args(["-c", "while :; do :; done"]));
+        for _ in 0..50 {
+            process.signal(Signal::STOP);
+            assert_eq!(String::from_iter(thread_states(process.id())), "T");
+            process.signal(Signal::CONT);
+        }
+    }
 }
