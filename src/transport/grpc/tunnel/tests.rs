@@ -99,6 +99,18 @@ async fn clients_that_stop_reading_share_one_budget_and_stall_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn transfers_go_on_with_a_small_window_while_the_budget_is_used_up() {
+    let budget = Budget::default();
+    let mut others = Window::new(budget.clone());
+    others.record_sent(WINDOW_MIN + BUDGET);
+
+    let buffered = fill(&mut pair(&budget).program).await;
+    assert!((WINDOW_MIN..=WINDOW_MIN + 3 * PIPE).contains(&buffered), "{buffered}");
+    let mut pair = pair(&budget);
+    transfer(&mut pair.program, &mut pair.client, &vec![1; 3 * WINDOW_MAX]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_that_never_closes_loses_its_connection_once_it_is_silent() {
     let mut pair = pair(&Budget::default());
     transfer(&mut pair.program, &mut pair.client, b"bye").await;
