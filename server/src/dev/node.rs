@@ -100,6 +100,14 @@ impl Node {
         Ok(())
     }
 
+    /// Fails if the process has ended by itself. A sidecar listens before it finds out that it cannot mount.
+    pub(super) fn check_alive(&mut self) -> Result<(), Failure> {
+        match self.process.as_mut().map(Child::try_wait) {
+            Some(Ok(Some(status))) => Err(format!("{} has ended: {status}{}", self.storage, self.end_of_log()).into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Each line follows a line break.
     pub(super) fn end_of_log(&self) -> String {
         let bytes = self.log.as_ref().and_then(|log| fs::read(log).ok()).unwrap_or_default();

@@ -2,6 +2,7 @@
 
 use super::{
     cluster::{Cluster, VIRTUAL_STORAGE},
+    node::Node,
     plan::DEFAULT_PATH,
     wait::{Failure, until},
 };
@@ -14,7 +15,7 @@ use std::time::Duration;
 pub(super) const STEP_MAX: Duration = Duration::from_secs(300);
 
 /// Returns when the program serves the new repository.
-pub(super) async fn start(cluster: &Cluster, limit: Duration) -> Result<(), Failure> {
+pub(super) async fn start(cluster: &mut Cluster, limit: Duration) -> Result<(), Failure> {
     let storages: Vec<_> = cluster.nodes.iter().map(|node| node.storage.clone()).collect();
     let mut new = NewRepository::new(VIRTUAL_STORAGE.parse()?, DEFAULT_PATH.parse()?, storages.clone());
     new.primary = storages.into_iter().next();
@@ -25,8 +26,15 @@ pub(super) async fn start(cluster: &Cluster, limit: Duration) -> Result<(), Fail
 }
 
 /// Returns the node on which the program serves, other than one that has just `failed`. A failed start is an error, with the end of its log.
-pub(super) async fn until_serving(cluster: &Cluster, failed: Option<&str>, limit: Duration) -> Result<String, Failure> {
+pub(super) async fn until_serving(
+    cluster: &mut Cluster,
+    failed: Option<&str>,
+    limit: Duration,
+) -> Result<String, Failure> {
     let outcome = until(limit, "waiting for the program's start", async || {
+        if let Err(ended) = cluster.nodes.iter_mut().try_for_each(Node::check_alive) {
+            return Ok(Err(ended));
+        }
         let nodes: Answer<Vec<FullNode>> = decode(&cluster.client.get("nodes").await?)?;
         let mut failures = Vec::new();
         for FullNode { node, programs, .. } in nodes.data {
@@ -40,13 +48,13 @@ pub(super) async fn until_serving(cluster: &Cluster, failed: Option<&str>, limit
         }
         // In a failover, one node may still report an earlier failure while another starts the program.
         let may_start = failed.is_some() && failures.contains(&None);
-        let failure = failures.into_iter().flatten().next().filter(|_| !may_start);
-        failure.map(Err).ok_or_else(|| format!("it is not running, see `quorate explain {DEFAULT_PATH}`").into())
+        let Some((name, cause)) = failures.into_iter().flatten().next().filter(|_| !may_start) else {
+            return Err(format!("it is not running, see `quorate explain {DEFAULT_PATH}`").into());
+        };
+        let log = cluster.node(&name)?.end_of_log();
+        Ok(Err(format!("the program did not start on {name}: {cause}{log}").into()))
     });
-    outcome.await?.map_err(|(name, cause)| {
-        let log = cluster.nodes.iter().find(|node| node.storage.as_str() == name).map(|node| node.end_of_log());
-        format!("the program did not start on {name}: {cause}{}", log.unwrap_or_default()).into()
-    })
+    outcome.await?
 }
 
 /// Kills the node on which the program serves, and starts it again once another has taken over.

@@ -2,7 +2,7 @@
 
 use super::{Files, NODES, PATH, program};
 use quorate_blobs::proto::{Blob, GetRequest, blobs_client::BlobsClient};
-use quorate_test_rig::{Cluster, binary, http, needs, run, until, with};
+use quorate_test_rig::{Cluster, binary, http, needs, ports, run, until, with};
 use rustix::process::{Signal, kill_process};
 use std::{env, fs, process::Command};
 
@@ -304,4 +304,17 @@ fn dev_serves_calls_that_name_no_repository_and_fails_over() {
     let arguments = ["dev", &port, "--reads=Get", "--files", "--", "true", "{dir}", "{port}"];
     let (_, _, errors) = with(&[("XDG_RUNTIME_DIR", sockets.path().to_str().unwrap())], &arguments);
     assert!(errors.contains("s1 did not start") && errors.contains("router.reads"), "{errors}");
+}
+
+#[test]
+fn dev_ends_with_the_cause_if_its_sidecars_cannot_mount() {
+    needs::fuse();
+    needs::mount_namespace(|| {
+        assert!(Command::new("mount").args(["--bind", "/dev/null", "/dev/fuse"]).status().unwrap().success());
+        let sockets = tempfile::tempdir().unwrap();
+        let port = format!("--port={}", ports::reserve_block());
+        let arguments = ["dev", &port, "--supervisors=1", "--files", "--", "true", "{dir}", "{port}"];
+        let (code, _, errors) = with(&[("XDG_RUNTIME_DIR", sockets.path().to_str().unwrap())], &arguments);
+        assert!(code == 1 && errors.contains("--files cannot mount"), "{errors}");
+    });
 }
