@@ -13,7 +13,8 @@ use tonic::{Code, codegen::Bytes};
 #[actix::test]
 async fn writes_wait_while_a_killed_primary_is_replaced() {
     // Writes that must not be applied twice wait, too, if the node refuses the connection.
-    for (method, had_connection) in [("Put", false), ("RepeatPut", true)] {
+    // Half of the time a probe meets that refusal before the router does, so this case is repeated.
+    for (method, had_connection) in std::iter::repeat_n(("Put", false), 8).chain([("RepeatPut", true)]) {
         let world = World::new(|_| {}).await;
         if had_connection {
             world.client.put(method, "a", "before").await.unwrap();

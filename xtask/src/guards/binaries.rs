@@ -130,7 +130,12 @@ impl Binaries {
             command.env("TEST_LENGTH", "long");
         }
         let output = command.stdin(Stdio::null()).stderr(Stdio::null()).output()?;
-        Ok(outcome(output.status.code(), &String::from_utf8_lossy(&output.stdout)))
+        let said = String::from_utf8_lossy(&output.stdout);
+        if defect.is_none() && !output.status.success() {
+            // It may not fail again, so this is the only trace of its cause.
+            eprintln!("{} without a defect, {}:\n{said}", tests.filter, output.status);
+        }
+        Ok(outcome(output.status.code(), &said))
     }
 }
 

@@ -303,13 +303,16 @@ on_both!(database_timeout_is_an_error_and_not_the_end, super::database_timeout);
 async fn ordered_writes(kind: Kind) {
     let settings = Settings::of(Profile::Praefect);
     let lab = Lab::new(kind, &settings).await;
-    let mut p1 = peer(&lab, "p1", &settings, [node("v1", "g1"), node("v1", "g2")].into()).await;
-    p1.round(&lab, Profile::Praefect, &[("v1", "g1", true), ("v1", "g2", true)], "the first round").await;
+    // With few rows, a write on a busy machine locks them all before another gets a core.
+    let nodes = || (1..=32).map(|number| node("v1", &format!("g{number}")));
+    let p1 = peer(&lab, "p1", &settings, nodes().collect()).await;
+    p1.nodes.values().for_each(|(probe, _)| probe.answers(Evidence::Serving));
+    p1.tick(&lab, "the first round").await;
     let voter = p1.shared.voter.borrow().clone().unwrap();
-    let both = [(node("v1", "g1"), Opinion::Up), (node("v1", "g2"), Opinion::Up)];
+    let all: Vec<_> = nodes().map(|node| (node, Opinion::Up)).collect();
     let batches: Vec<VoteBatch> = (0..400)
         .map(|number| {
-            let mut votes = both.to_vec();
+            let mut votes = all.clone();
             if number % 2 == 0 {
                 votes.reverse();
             }
