@@ -191,6 +191,6 @@ func (f *faults) quoteStatus(node string, before []string) {
 	}) {
 		say("status: %s", strings.Join(news, " | "))
 	} else {
-		say("status DOES NOT NAME %s", node)
+		say("status SAYS NOTHING NEW of %s: %s", node, strings.Join(f.status(""), " | "))
 	}
 }
