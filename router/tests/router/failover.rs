@@ -92,7 +92,7 @@ async fn reads_see_earlier_writes_whatever_a_replica_missed() {
     for number in 1..=10 {
         world.nodes[0].next(if number % 2 == 0 { Next::Alone } else { Next::Applies });
         world.client.put("Put", "a", "one").await.unwrap();
-        // Reads go to a random node, so a few of them can miss the outdated ones.
+        // Each read goes to a random node. With only a few reads, all could reach the primary by chance.
         for _ in 0..20 {
             assert_eq!(world.client.get("a").await.unwrap().len(), number);
         }

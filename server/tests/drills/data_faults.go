@@ -77,7 +77,7 @@ func (f *faults) fillDisk() {
 		resize(room.Blocks - room.Bfree + uint64(spareBytes/room.Bsize))
 	})
 	f.watch(node, before)
-	// A log with large writes can give up so much that `status` has nothing to report.
+	// The sidecar deletes old log entries on a full disk. If they were large, `status` has no shortage to report.
 	var left syscall.Statfs_t
 	check(syscall.Statfs(f.disk(node), &left))
 	say("%d MiB are free now", left.Bavail*uint64(left.Bsize)>>20)
